@@ -110,6 +110,12 @@ pub trait Graph: Send + Sync {
         Ok(None)
     }
 
+    /// [`Graph::top`] orders vertices with equal sort keys by this number, and then by their IDs. A caller that sorts the
+    /// vertices itself must do the same, or pages that are computed in different ways would overlap.
+    fn tie_rank(&self, _id: &VertexId) -> u64 {
+        0
+    }
+
     /// A number that this graph has never given, as the id of a vertex or the rank of an edge. From 2^52 on: imports
     /// keep below, and JavaScript can still count it.
     async fn fresh_id(&self) -> Result<i64>;

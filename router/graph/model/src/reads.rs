@@ -228,6 +228,10 @@ impl Graph for Recording<'_> {
         self.below.is_indexed(lookup).await
     }
 
+    fn tie_rank(&self, id: &VertexId) -> u64 {
+        self.below.tie_rank(id)
+    }
+
     async fn fresh_id(&self) -> Result<i64> {
         self.below.fresh_id().await
     }

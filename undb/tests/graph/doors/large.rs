@@ -32,6 +32,32 @@ fn a_count_and_a_top_row_fit_a_small_byte_budget_and_a_sort_of_everything_does_n
 }
 
 #[test]
+fn pages_with_ties_are_the_same_whether_the_stores_or_the_proxy_sort() {
+    const TABLE: &str = "doors-ties";
+    make_table(TABLE);
+    open(TABLE).run("UNWIND range(1, 600) AS n CREATE (:Item {n: n, score: n % 3})").expect("written");
+    let page = |order: &str, window: &str| {
+        let query = format!("MATCH (i:Item) RETURN i.n ORDER BY {order} {window}");
+        let mut answer = ask(TABLE, &json!({"query": query}));
+        (answer["rows"].take().as_array().cloned().expect("rows"), answer["statistics"]["rows_sent"].as_u64())
+    };
+    for direction in ["ASC", "DESC"] {
+        // The stores cannot sort by an expression, or without a limit.
+        let (field, expression) = (format!("i.score {direction}"), format!("i.score + 0 {direction}"));
+        let (first, rows_sent) = page(&field, "LIMIT 50");
+        assert_eq!(rows_sent, Some(100), "the stores have selected the first page");
+        let pages = [
+            first,
+            page(&expression, "SKIP 50 LIMIT 200").0,
+            page(&field, "SKIP 250 LIMIT 50").0,
+            page(&field, "SKIP 300").0,
+        ];
+        let all = page(&field, "").0;
+        assert!(all.len() == 600 && pages.concat() == all, "{direction}");
+    }
+}
+
+#[test]
 fn in_and_or_read_only_the_indexed_values() {
     const TABLE: &str = "doors-in";
     make_table(TABLE);

@@ -10,6 +10,7 @@ use super::charge::Charge;
 use super::context::{Context, Wants};
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, Row};
+use super::ties::Ties;
 use crate::expr::{Accumulator, Expr, Slot};
 use crate::plan::{Group, Operator, SortKey};
 use crate::{Result, Value};
@@ -99,37 +100,42 @@ impl<'r> Stage<'r> for Streaming<'r> {
     }
 }
 
+/// A row with its [`Ties::rank`].
+type Ranked = (u64, Row);
+
 pub struct Sorting<'r> {
     keys: &'r Vec<SortKey>,
+    ties: Ties<'r>,
     /// Only so many of the first rows are wanted.
     top: usize,
-    rows: Vec<Row>,
+    rows: Vec<Ranked>,
     bytes: usize,
     is_closed: bool,
-    sorted: std::vec::IntoIter<Row>,
+    sorted: std::vec::IntoIter<Ranked>,
 }
 
 impl<'r> Sorting<'r> {
-    pub fn new(keys: &'r Vec<SortKey>, top: Option<usize>) -> Self {
+    pub fn new(keys: &'r Vec<SortKey>, ties: Ties<'r>, top: Option<usize>) -> Self {
         let top = top.unwrap_or(usize::MAX);
-        Sorting { keys, top, rows: Vec::new(), bytes: 0, is_closed: false, sorted: Default::default() }
+        Sorting { keys, ties, top, rows: Vec::new(), bytes: 0, is_closed: false, sorted: Default::default() }
     }
 
     /// Keys count in full, shared or not: that bounds the time between two looks at the clock.
     fn weigh(&self, from: usize) -> usize {
         let weigh = |at: usize| {
-            let keys = self.keys.iter().map(|key| row::get(&self.rows[at], key.slot).weight()).sum();
-            row::added_bytes(&self.rows[at], at.checked_sub(1).map(|before| &self.rows[before])).max(keys)
+            let keys = self.keys.iter().map(|key| row::get(&self.rows[at].1, key.slot).weight()).sum();
+            row::added_bytes(&self.rows[at].1, at.checked_sub(1).map(|before| &self.rows[before].1)).max(keys)
         };
         (from..self.rows.len()).map(weigh).sum()
     }
 
-    fn compare(&self, left: &Row, right: &Row) -> Ordering {
+    fn compare(&self, (left_rank, left): &Ranked, (right_rank, right): &Ranked) -> Ordering {
         let order = |key: &SortKey| {
             let order = row::get(left, key.slot).cmp(row::get(right, key.slot));
             if key.is_descending { order.reverse() } else { order }
         };
-        self.keys.iter().map(order).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+        let by_keys = self.keys.iter().map(order).find(|order| order.is_ne());
+        by_keys.unwrap_or_else(|| left_rank.cmp(right_rank).then_with(|| self.ties.compare(left, right)))
     }
 
     /// Stable. Short runs are sorted and then merged, since the library's sort of all rows could not be ended.
@@ -137,7 +143,7 @@ impl<'r> Sorting<'r> {
         let row_steps = 1 + self.bytes / self.rows.len().max(1) / 256;
         let (mut rows, mut runs) = (mem::take(&mut self.rows).into_iter(), Vec::new());
         while rows.len() > 0 {
-            let mut run: Vec<Row> = rows.by_ref().take(RUN_ROWS).collect();
+            let mut run: Vec<Ranked> = rows.by_ref().take(RUN_ROWS).collect();
             run.sort_by(|left, right| self.compare(left, right));
             run.truncate(self.top);
             runs.push(run);
@@ -157,10 +163,10 @@ impl<'r> Sorting<'r> {
 
     async fn merge(
         &mut self,
-        runs: [Vec<Row>; 2],
+        runs: [Vec<Ranked>; 2],
         row_steps: usize,
         cx: &mut Context<'r>,
-    ) -> Result<Vec<Row>> {
+    ) -> Result<Vec<Ranked>> {
         let len = self.top.min(runs[0].len() + runs[1].len());
         let ([mut left, mut right], mut merged) = (runs.map(Vec::into_iter), Vec::with_capacity(len));
         for _ in 0..len {
@@ -179,7 +185,7 @@ impl<'r> Sorting<'r> {
 impl<'r> Stage<'r> for Sorting<'r> {
     async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
         let from = self.rows.len();
-        self.rows.extend(rows);
+        self.rows.extend(rows.into_iter().map(|row| (self.ties.rank(&row, &cx.graph), row)));
         self.bytes += self.weigh(from);
         cx.hold(self.keys, self.bytes)?;
         if self.rows.len() >= self.top.saturating_mul(2).max(BATCH_ROWS) {
@@ -194,7 +200,7 @@ impl<'r> Stage<'r> for Sorting<'r> {
             self.sort(cx).await?;
             self.sorted = mem::take(&mut self.rows).into_iter();
         }
-        Ok(self.sorted.by_ref().take(size).collect())
+        Ok(self.sorted.by_ref().take(size).map(|(_, row)| row).collect())
     }
 
     fn close(&mut self) {

@@ -26,6 +26,7 @@ mod shortest;
 mod subquery;
 mod summary;
 mod test;
+mod ties;
 mod walk;
 mod write;
 

@@ -16,6 +16,7 @@ use super::scan::{self, Scanning};
 use super::subquery::Optional;
 use super::summary;
 use super::test::Testing;
+use super::ties::Ties;
 use super::walk::Walking;
 use crate::Result;
 use crate::expr::Expr;
@@ -125,7 +126,7 @@ impl<'r> Pipeline<'r> {
                 Operator::Group(group) => Box::new(Grouping::new(group, base.clone(), charge)),
                 Operator::Sort(keys) => {
                     top = demand.most();
-                    Box::new(Sorting::new(keys, top))
+                    Box::new(Sorting::new(keys, Ties::after(&operators[..at]), top))
                 }
                 Operator::Slice(window) => {
                     let skip = count(window.skip.as_ref(), cx).await?.unwrap_or(0);

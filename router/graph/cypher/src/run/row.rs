@@ -105,14 +105,22 @@ pub fn weight(values: &[Value]) -> usize {
     size_of::<Row>() + values.iter().map(Value::weight).sum::<usize>()
 }
 
+/// Returns true if two large values are the same in memory.
+pub fn is_shared(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Text(one), Value::Text(other)) => Arc::ptr_eq(one, other),
+        (Value::Bytes(one), Value::Bytes(other)) => std::ptr::eq(&one[..], &other[..]),
+        (Value::List(one), Value::List(other)) => std::ptr::eq(&one[..], &other[..]),
+        (Value::Map(one), Value::Map(other)) => std::ptr::eq(&**one, &**other),
+        (Value::Path(one), Value::Path(other)) => Arc::ptr_eq(one, other),
+        _ => false,
+    }
+}
+
 /// What a row adds to the one before it. Rows that stem from one row are neighbours, and share its values.
 pub fn added_bytes(row: &[Value], before: Option<&Row>) -> usize {
     let added = |(slot, value): (Slot, &Value)| match (value, before.and_then(|before| before.get(slot))) {
-        (Value::Text(one), Some(Value::Text(other))) if Arc::ptr_eq(one, other) => VALUE_BYTES,
-        (Value::Bytes(one), Some(Value::Bytes(other))) if one.as_ptr() == other.as_ptr() => VALUE_BYTES,
-        (Value::List(one), Some(Value::List(other))) if one.as_ptr() == other.as_ptr() => VALUE_BYTES,
-        (Value::Map(one), Some(Value::Map(other))) if std::ptr::eq(&**one, &**other) => VALUE_BYTES,
-        (Value::Path(one), Some(Value::Path(other))) if Arc::ptr_eq(one, other) => VALUE_BYTES,
+        (_, Some(other)) if is_shared(value, other) => VALUE_BYTES,
         (Value::Vertex(_) | Value::Edge(_), _) => VALUE_BYTES,
         _ => value.weight(),
     };

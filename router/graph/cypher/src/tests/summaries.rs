@@ -125,6 +125,21 @@ fn summaries_from_the_graph_equal_those_of_the_executor() {
 }
 
 #[test]
+fn the_order_of_ties_does_not_depend_on_the_order_in_which_rows_arrive() {
+    let mut graph = Watched::default();
+    (1..=4).for_each(|id| graph.put_vertex(id, &[], &[("x", 0), ("y", id % 3)]));
+    for end in [
+        "RETURN id(e) ORDER BY e.x",
+        "RETURN e.y, min(e.x) AS x ORDER BY x",
+        "RETURN DISTINCT e.y, e.x ORDER BY e.x",
+    ] {
+        let [one, other] = ["[1, 2, 3, 4]", "[4, 3, 2, 1]"]
+            .map(|ids| graph.rows(&format!("UNWIND {ids} AS id MATCH (e) WHERE id(e) = id {end}")));
+        assert_eq!(one, other, "{end}");
+    }
+}
+
+#[test]
 fn explain_shows_what_the_graph_is_asked_to_compute() {
     for (end, summary) in [
         ("count(e)", "reads no properties; aggregates in the store if possible"),

@@ -154,6 +154,10 @@ impl Graph for Overlay<'_> {
         if self.transaction.is_empty() { self.below.top(lookup, top).await } else { Ok(None) }
     }
 
+    fn tie_rank(&self, id: &VertexId) -> u64 {
+        self.below.tie_rank(id)
+    }
+
     async fn fresh_id(&self) -> Result<i64> {
         self.below.fresh_id().await
     }

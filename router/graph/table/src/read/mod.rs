@@ -136,6 +136,10 @@ impl Graph for Reader {
         self.has_index(lookup).await
     }
 
+    fn tie_rank(&self, id: &VertexId) -> u64 {
+        summary::tie_rank(id)
+    }
+
     async fn fresh_id(&self) -> Result<i64> {
         self.graph.fresh_id().await
     }

@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 use futures::future::try_join;
-use undb_graph_model::{Filter, Limit, Lookup, Name, Result, Value, Vertex, fields_bytes};
+use undb_graph_model::{Filter, Limit, Lookup, Name, Result, Value, Vertex, VertexId, fields_bytes};
 use undb_rows::{Aggregate, Goal, Layout, Selection, Sibling, Summary, Top, Wanted, encode_summary};
 use undb_sdk::{Cut, Keys, NoSummary, Span, SummaryAnswer, SummaryQuery, Table};
+use undb_types::{Partitioning, encode_key};
 
 use super::Reader;
 use super::find::filter_of;
@@ -125,6 +126,12 @@ impl Reader {
             result => Ok(result.ok()),
         }
     }
+}
+
+/// The stores break ties by the encoded key, which is this hash followed by the vertex's ID.
+pub(super) fn tie_rank(id: &VertexId) -> u64 {
+    let key = encode_key(Partitioning::Hash, &layout::home(id), &[]);
+    u64::from_be_bytes(*key.first_chunk().expect("the key of a hash table begins with a hash of 8 bytes"))
 }
 
 /// Selects one record of each vertex that the lookup finds: its properties if any are needed, and otherwise its labels.
