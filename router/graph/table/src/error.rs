@@ -21,6 +21,9 @@ pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
         (ErrorCode::SnapshotExpired, _) => Error::Unavailable(text),
         (ErrorCode::Corruption, _) => Error::Damaged(text),
         (ErrorCode::DiskFull | ErrorCode::TooOld | ErrorCode::NotPrimary, _) => Error::Unavailable(text),
+        (ErrorCode::TableFull, _) => Error::Invalid(format!(
+            "{text}; a full graph accepts DROP INDEX, and transactions of up to 4 MiB that only DELETE or REMOVE"
+        )),
         (_, Kind::Reject) => Error::Invalid(text),
         _ => Error::Unavailable(text),
     }

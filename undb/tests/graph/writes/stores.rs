@@ -15,6 +15,7 @@ use undb_sdk::{
 };
 
 use super::Do::{self, Delete, Put};
+use super::isolation::{execute, run};
 use super::records::{Records, after};
 use super::stall::{self, Run, Stalled, WRITES_TO_DECIDE};
 use super::{PATIENCE, PATIENT, another, changes, world};
@@ -112,12 +113,14 @@ async fn the_error_of_a_lost_answer_says_one_thing_and_that_is_true() {
 }
 
 #[tokio::test]
-async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refuses_the_rest() {
+async fn a_graph_at_its_quota_takes_removals_finishes_what_is_committed_and_refuses_the_rest() {
     let graph = GraphTable::open(world::table("stores-full", 1).await, PATIENT).await.expect("empty");
-    let [kept, gone, late] = [0, 10, 20].map(|first| ring(first, Put(&[])));
+    let [kept, gone, late] = [0, 10, 20].map(|first| ring(first, Put(&[("a", 1), ("b", 1), ("c", 1)])));
     for changes in [&kept, &gone] {
         graph.commit(changes).await.expect("committed");
     }
+    graph.create_index(Some("index".into()), "Person".into(), "a".into()).await.expect("made");
+    graph.create_constraint(Some("constraint".into()), "Person".into(), "d".into()).await.expect("made");
     let committed = stalled(stall::staged_before(&graph, WRITES_TO_DECIDE, late.clone()).await);
     assert!(Records::of(&graph).await.is_staged);
 
@@ -142,6 +145,26 @@ async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refus
     assert_eq!(graph.commit(&ring(10, Delete)).await, Ok(()));
     assert!(is_full(&graph.commit(&changes(&[(0, Delete), (99, Put(&[]))], &[])).await));
     assert_eq!(Records::whole(&graph).await.content, after(&[&kept, &late]));
+
+    assert!(is_full(&execute(&graph, "MATCH (n) REMOVE n.a SET n.e = 1").await));
+    let (removal, _, _) = run(&graph, "MATCH (n)-[r]->() REMOVE n.c, r.c").await;
+    let staged = stall::staged_before(&graph, usize::MAX, removal).await;
+    assert!(matches!(staged, Run::Ended(Ok(()))), "a staged removal");
+    for text in ["MATCH (n)-[r]->() REMOVE n.b, r.b", "MATCH (n) WHERE id(n) < 5 DETACH DELETE n"] {
+        assert_eq!(execute(&graph, text).await, Ok(()), "{text}");
+    }
+    assert_eq!(
+        (graph.drop_index("index").await, graph.drop_constraint("constraint").await),
+        (Ok(true), Ok(true))
+    );
+    assert_eq!(
+        execute(&graph, "MATCH (n) OPTIONAL MATCH (n)-[r]->() REMOVE n:Person SET n = {}, r.a = null").await,
+        Ok(())
+    );
+    let Records { content: (vertices, edges), entries, .. } = Records::whole(&graph).await;
+    assert!(vertices.values().all(|vertex| vertex.labels.is_empty() && vertex.properties.is_empty()));
+    assert!(edges.values().all(|properties| properties.is_empty()));
+    assert_eq!((vertices.len(), edges.len(), entries.len()), (15, 14, 15));
 }
 
 fn stalled(run: Run<Result<()>>) -> Stalled<Result<()>> {

@@ -213,7 +213,11 @@ impl GraphTable {
         catalog: &Catalog,
         beside: Batch,
     ) -> Result<bool> {
-        let batch = beside.and(put(catalog_key(), catalog.encode()).when(Expect::Version(view.version)));
+        let value = catalog.encode();
+        // A full table must let an index be dropped.
+        let grows = value.len() > view.value.len();
+        let replacement = put(catalog_key(), value).when(Expect::Version(view.version));
+        let batch = beside.and(if grows { replacement } else { replacement.overdrawing() });
         Ok(self.write_batch(batch).await?.is_applied())
     }
 }

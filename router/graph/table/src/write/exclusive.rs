@@ -28,7 +28,7 @@ use undb_sdk::{Batch, Check, Commit, Expect, Expiry, Mutation, PutOptions, Recor
 use super::requests::{Piece, groups, put, side_by_side};
 use super::resolve::Resolved;
 use super::transaction::{Outcome, Plan};
-use super::{check, only_deletes, pauses};
+use super::{check, pauses};
 use crate::GraphTable;
 use crate::error::{cause, damaged, from_sdk, unwritten};
 use crate::layout::catalog::{STAGED, lock_key, staged_key};
@@ -131,19 +131,13 @@ impl GraphTable {
         }
         match self.write_resolved(commit.clone().write(&self.table, release(token)), &resolved).await? {
             Outcome::Committed => Ok(Decision::Applied),
-            Outcome::TooLarge => self.stage(commit, resolved, token, only_deletes(changes)).await,
+            Outcome::TooLarge => self.stage(commit, resolved, token).await,
             Outcome::Conflict | Outcome::Locked => Ok(Decision::Lost),
         }
     }
 
     /// Steps 1 and 2. `commit` checks the catalog.
-    async fn stage(
-        &self,
-        commit: Commit,
-        resolved: Resolved,
-        token: &Bytes,
-        only_deletes: bool,
-    ) -> Result<Decision> {
+    async fn stage(&self, commit: Commit, resolved: Resolved, token: &Bytes) -> Result<Decision> {
         let stale = resolved.stale_entries.into_iter().map(|key| Stale {
             hash: key.hash,
             sort: key.sort,
@@ -159,7 +153,8 @@ impl GraphTable {
             commit.write(&self.table, Mutation::put_with(lock_key(), lock.clone(), options).overdrawing());
         for (number, piece) in (0..).zip(staged.chunks(PIECE_BYTES)) {
             let piece = put(staged_key(number), staged.slice_ref(piece));
-            commit = commit.write(&self.table, if only_deletes { piece.overdrawing() } else { piece });
+            commit =
+                commit.write(&self.table, if resolved.only_removes { piece.overdrawing() } else { piece });
         }
         let is_committed = self.send_commit(commit).await.map_err(from_sdk)?.is_committed();
         Ok(if is_committed { Decision::Staged(lock) } else { Decision::Lost })

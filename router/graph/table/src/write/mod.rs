@@ -23,7 +23,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
-use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange};
+use undb_graph_model::{
+    Changes, Edge, EdgeChange, Error, Fields, ReadSet, Result, Value, Vertex, VertexChange,
+};
 use undb_runtime::Backoff;
 use undb_sdk::Turn;
 use undb_types::TRANSACTION_PARTS_MAX;
@@ -170,9 +172,22 @@ fn is_empty(changes: &Changes) -> bool {
     changes.vertices.is_empty() && changes.edges.is_empty()
 }
 
-fn only_deletes(changes: &Changes) -> bool {
-    changes.vertices.values().all(|change| matches!(change, VertexChange::Delete))
-        && changes.edges.values().all(|change| matches!(change, EdgeChange::Delete))
+/// Returns true if the changes only delete elements, or remove labels and properties. A full table accepts them.
+fn only_removes(changes: &Changes) -> bool {
+    let are_null = |properties: &Fields| properties.values().all(|value| *value == Value::Null);
+    let of_vertex = |change: &VertexChange| match change {
+        VertexChange::Put { .. } => false,
+        VertexChange::Update { labels, properties } => {
+            labels.values().all(|is_added| !is_added) && are_null(properties)
+        }
+        VertexChange::Delete => true,
+    };
+    let of_edge = |change: &EdgeChange| match change {
+        EdgeChange::Put { .. } => false,
+        EdgeChange::Update { properties } => are_null(properties),
+        EdgeChange::Delete => true,
+    };
+    changes.vertices.values().all(of_vertex) && changes.edges.values().all(of_edge)
 }
 
 /// Puts, cut into commits.

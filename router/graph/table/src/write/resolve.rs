@@ -30,6 +30,8 @@ pub(super) struct Resolved {
     pub new_entries: Vec<Key>,
     pub stale_entries: Vec<Key>,
     pub unique_values: Vec<UniqueValue>,
+    /// No record grows, so the writes may pass a quota or a full disk.
+    pub only_removes: bool,
 }
 
 /// The labels of the vertices that may be there.
@@ -87,7 +89,7 @@ pub(super) fn homes_wanted(changes: &Changes, view: &View) -> Vec<Key> {
 }
 
 pub(super) fn resolve(changes: &Changes, view: &View, found: &Found) -> Result<Resolved> {
-    let mut resolved = Resolved::default();
+    let mut resolved = Resolved { only_removes: super::only_removes(changes), ..Resolved::default() };
     for (id, change) in &changes.vertices {
         let before = vertex_before(id, found)?;
         let had = entries(before.as_ref(), view);

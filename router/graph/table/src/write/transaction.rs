@@ -272,6 +272,7 @@ fn read_len(reads: &ReadSet) -> usize {
 
 fn mutations(resolved: &Resolved) -> Vec<Mutation> {
     let records = resolved.units.iter().flat_map(|unit| Piece::of_effect(unit).mutations);
+    let records = records.map(|record| if resolved.only_removes { record.overdrawing() } else { record });
     let new = resolved.new_entries.iter().map(|key| put(key.clone(), Bytes::new()));
     records.chain(new).chain(resolved.stale_entries.iter().cloned().map(Mutation::delete)).collect()
 }
