@@ -89,7 +89,7 @@ fn functions_give_what_the_manual_of_neo4j_says() {
         round(1.5, 9223372036854775807), round(0.0 / 0.0, 2), round(0.49999999999999994) => 1.5, NaN, 0.0
         sign(-0.1), abs(-2), floor(-1.5), log10(1000), degrees(pi()), isNaN(0 / 0.0) => -1, 2, -2.0, 3.0, 180.0, true
         toString(1e7), toString(0.0001), toString(-1 / 0.0) => '1.0E7', '1.0E-4', '-Infinity'
-        toInteger('9007199254740993'), toInteger(1e19), toFloat('nan'), toInteger(' 7 ') => 9007199254740993, null, null, 7
+        toInteger('9007199254740993'), toIntegerOrNull(1e19), toFloat('nan'), toInteger(' 7 ') => 9007199254740993, null, null, 7
         toIntegerList(['1', 'x', [], 2.9]), toStringOrNull({}), nullIf(1, 1.0) => [1, null, null, 2], null, null
         isEmpty([]), isEmpty(''), isEmpty({a: 1}), exists({a: 1}.b) => true, true, false, false
         reduce(sum = 0, x IN [1, 2, 3] | sum * 10 + x), [x IN [1, 2] | [x IN [x, 3] | x]] => 123, [[1, 3], [2, 3]]
@@ -107,6 +107,8 @@ fn integers_never_wrap() {
     assert_outcomes(
         "9223372036854775807 + 1 => IntegerOverflow
         -9223372036854775808 / -1 => IntegerOverflow
+        toInteger(1e19) => IntegerOverflow
+        toInteger('12345678901234567890') => IntegerOverflow
         -(-9223372036854775808) => IntegerOverflow
         abs(-9223372036854775808) => IntegerOverflow
         -9223372036854775808 % -1 => 0

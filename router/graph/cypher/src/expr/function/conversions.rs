@@ -7,6 +7,7 @@ use undb_temporal::Kind;
 use super::{ANY, Flow, Function, LIST, Run, Type};
 use crate::expr::Item;
 use crate::value::Value;
+use crate::{Error, Kind as ErrorKind};
 
 const PLAIN: &[Type] = &[Type::Bool, Type::Number, Type::Text];
 
@@ -14,7 +15,7 @@ pub static ALL: &[Function] = &[
     Function::new("toboolean", &[&[Type::Bool, Type::Int, Type::Text]], Type::Bool, |_, of| {
         Ok(boolean(&of[0]))
     }),
-    Function::new("tointeger", &[PLAIN], Type::Int, |_, of| Ok(integer(&of[0]))),
+    Function::new("tointeger", &[PLAIN], Type::Int, |_, of| fitting_integer(&of[0])),
     Function::new("tofloat", &[&[Type::Number, Type::Text]], Type::Float, |_, of| Ok(float(&of[0]))),
     Function::new(
         "tostring",
@@ -81,6 +82,16 @@ fn boolean(value: &Value) -> Value {
         Value::Text(text) if text.trim().eq_ignore_ascii_case("false") => false.into(),
         _ => Value::Null,
     }
+}
+
+/// Fails for a number that does not fit, because a write would store a null as no property at all.
+fn fitting_integer(value: &Value) -> Flow<Value> {
+    let converted = integer(value);
+    if converted.is_null() && matches!(float(value), Value::Float(number) if number.is_finite()) {
+        let text = "the argument of toInteger() does not fit in 64 bits; use toFloat(), or toIntegerOrNull() to get null";
+        return Err(Error::new(ErrorKind::Arithmetic, "IntegerOverflow", text).into());
+    }
+    Ok(converted)
 }
 
 /// Null also for what does not fit.
