@@ -2,10 +2,9 @@
 //! would not bear it, with that shard named; else its replicas are made again from the others. And a
 //! disruption lease, seen by plan and people.
 
-use crate::harness::roles::Roles;
 use crate::harness::store::{eventually, healthy, start_cluster, start_store, stop};
 use undb_proto::v1::{self, DisruptionKind, StoreAction, StoreState};
-use undb_sdk::{Admin, Options};
+use undb_sdk::Admin;
 
 fn holders(status: &v1::StatusResponse) -> Vec<u64> {
     let with = status.stores.iter().filter(|s| s.replicas > 0);
@@ -62,61 +61,6 @@ async fn a_lost_store_is_given_up_when_its_shards_bear_it() {
     })
     .await;
     drop(back);
-}
-
-/// There any write undoes a decision of the gate. The control lease is renewed more often than stores are asked.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_the_level_a_lost_store_is_replaced_though_metadata_changes_while_stores_are_asked() {
-    let [meta, control, stores @ ..] =
-        [(); 6].map(|()| undb_runtime::listen::unused_address().expect("a free port").to_string());
-    let mut roles = Roles::new();
-    let run = |roles: &mut Roles, name: &str, listen: &str, config: &str| {
-        roles.write(&format!("{name}.toml"), &format!("listen = {listen:?}\n{config}\n"));
-        roles.start_with(name, &[("UNDB_HOLD_LEVEL", "1")]);
-    };
-    let run_store = |roles: &mut Roles, name: &str, listen: &str| {
-        let config = format!("control = [{control:?}]\ndir = \"${{TEST_DIR}}/{name}\"\nheartbeat_ms = 300");
-        run(roles, name, listen, &config);
-    };
-    run(&mut roles, "meta", &meta, "dir = \"${TEST_DIR}/meta\"");
-    let tuning = "lease_ttl_ms = 600\nsuspect_ms = 0\ndisconnected_ms = 4000";
-    run(&mut roles, "control", &control, &format!("meta = [{meta:?}]\n[tuning]\n{tuning}"));
-    (0..3).for_each(|at| run_store(&mut roles, &format!("store-{at}"), &stores[at]));
-    let admin = Admin::new(&Options::new([control.clone()])).expect("an address");
-    let status = healthy(&admin).await;
-    assert_eq!(status.level, 0);
-    let literal = undb_sdk::TableOptions::new().literal_keys();
-    let refused = admin.create_table_with("literal", &literal, true).await.expect_err("below level 4");
-    assert!(refused.to_string().contains("spec.literalKeys needs cluster level 4"), "{refused}");
-    let id_at = |at: usize| {
-        let mut records = status.stores.iter().filter_map(|s| s.store.as_ref());
-        records.find(|store| store.address == stores[at]).expect("registered").store_id
-    };
-    let until_replaced = async |id: u64| {
-        eventually("three replicas without the lost store", async || {
-            let status = admin.status().await.map_err(|e| e.to_string())?;
-            let now = holders(&status);
-            (status.healthy && now.len() == 3 && !now.contains(&id))
-                .then_some(())
-                .ok_or_else(|| format!("{status:?}"))
-        })
-        .await;
-    };
-
-    // By an empty store at its address.
-    roles.kill("store-0");
-    run_store(&mut roles, "store-empty", &stores[0]);
-    until_replaced(id_at(0)).await;
-
-    // By a person.
-    run_store(&mut roles, "store-3", &stores[3]);
-    roles.kill("store-1");
-    eventually("the removal", async || {
-        let answer = give_up(&admin, id_at(1)).await?;
-        answer.message.contains("permanently removed").then_some(()).ok_or(answer.message)
-    })
-    .await;
-    until_replaced(id_at(1)).await;
 }
 
 /// Its leader goes, a drain of another store waits, and people see why.

@@ -10,8 +10,8 @@ use crate::{ImageError, State};
 use prost::Message;
 use undb_proto::v1;
 
-/// The highest format version that this build writes and reads. From 2 on, a version equals the cluster level that writes it.
-pub const FORMAT_VERSION: u32 = 3;
+/// The highest format version that this build writes and reads. From 2 on, a version equals the first cluster level that writes it.
+pub const FORMAT_VERSION: u32 = 6;
 
 /// A part ends with the record that takes it beyond this.
 const PART_BYTES: usize = 256 << 10;
@@ -83,7 +83,10 @@ impl State {
     /// The one of this state's image. Once the level rises older builds must refuse it: they would drop what they do not
     /// know.
     pub fn format_version(&self) -> u32 {
-        self.cluster.level_coming.clamp(1, FORMAT_VERSION)
+        match self.cluster.level_coming {
+            4 | 5 => 3,
+            level => level.clamp(1, FORMAT_VERSION),
+        }
     }
 
     /// The whole state.

@@ -241,7 +241,7 @@ fn without_level(state: &State) -> State {
 }
 
 #[test]
-fn below_the_level_no_replica_moves_and_afterwards_roll_groups_are_mended() {
+fn roll_groups_are_given_and_mended_when_a_cluster_of_the_first_release_is_raised() {
     let mut run = Run::new(8);
     run.state = without_level(&run.state);
     let mut cluster = Weighed::of(run, &[""; 13]);
@@ -257,8 +257,6 @@ fn below_the_level_no_replica_moves_and_afterwards_roll_groups_are_mended() {
     let from_store_id = cluster.stores_of(shard_id).into_iter().find(|id| *id != stores[0]).expect("three");
     cluster.run.apply(Op::StartMove(v1::StartMove { shard_id, from_store_id, to_store_id: stores[10] }));
     cluster.add_store("");
-    cluster.settle(100);
-    assert!(cluster.moves.is_empty() && cluster.crowded() > 0);
     assert!(
         cluster.run.state.stores().all(|store| store.roll_group == 0)
             && cluster.run.state.image().format_version == 1
@@ -267,7 +265,7 @@ fn below_the_level_no_replica_moves_and_afterwards_roll_groups_are_mended() {
         |stores: Vec<u64>| Op::RaiseLevel(v1::RaiseLevel { level: undb_types::LEVEL, stores, kept: true });
     assert!(cluster.run.try_apply(raise(stores)).is_err(), "a store has come that was not asked");
     cluster.run.apply(raise(cluster.stores()));
-    assert_eq!(cluster.run.state.image().format_version, 3, "older builds refuse it");
+    assert_eq!(cluster.run.state.image().format_version, 6, "older builds refuse it");
     cluster.settle(400);
     assert!(cluster.crowded() == 0 && gap(&cluster.held(|_| 1)) <= 1, "{:?}", cluster.held(|_| 1));
 }

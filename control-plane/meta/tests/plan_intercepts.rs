@@ -1,7 +1,6 @@
 //! Modes and the rules of the control plane (docs/concepts/safety-checks.md).
 //!
-//! What would happen without a rule is shown on a twin: a cluster below the level has no mode, and a mirror takes any
-//! change unchecked.
+//! What would happen without a rule is shown on a twin: a mirror takes any change unchecked.
 
 use crate::world::run::Run;
 use undb_meta::State;
@@ -23,10 +22,6 @@ fn edit(run: &mut Run, change: impl FnOnce(&mut v1::MetaImage)) {
     let mut image = run.state.image();
     change(&mut image);
     run.state = State::from_image(image).expect("whole");
-}
-
-fn without_modes(run: &mut Run) {
-    edit(run, |image| image.cluster.iter_mut().for_each(|cluster| cluster.level = 0));
 }
 
 fn set_up(run: &mut Run, stores: &[u64], up: bool) {
@@ -66,22 +61,13 @@ fn copies(run: &Run) -> usize {
 
 #[test]
 fn more_than_a_third_gone_freezes_until_they_are_back_and_nothing_is_destroyed_meanwhile() {
-    let destroyed = |prepare: fn(&mut Run)| {
-        let (mut run, ids) = cluster(5, 10);
-        prepare(&mut run);
-        set_up(&mut run, &ids[..2], false);
-        run.settle(25);
-        let before = copies(&run);
-        run.delete_now("t".into());
-        run.settle(10);
-        (before - copies(&run), run, ids)
-    };
-    assert!(
-        destroyed(without_modes).0 > 0,
-        "without the rule data goes while control sees a part of the cluster"
-    );
-    let (count, mut run, ids) = destroyed(|_| {});
-    assert_eq!((count, run.state.mode()), (0, Mode::Frozen));
+    let (mut run, ids) = cluster(5, 10);
+    set_up(&mut run, &ids[..2], false);
+    run.settle(25);
+    let before = copies(&run);
+    run.delete_now("t".into());
+    run.settle(10);
+    assert_eq!((copies(&run), run.state.mode()), (before, Mode::Frozen));
     assert!(holds(&run, Rule::ManyGone) && holds(&run, Rule::Frozen));
     assert!(run.state.why_not_lively().is_some_and(|why| why.contains("2 of 5")));
     // Another control process has not missed anybody yet.
@@ -167,11 +153,11 @@ fn no_mode_delays_a_repair_and_a_freeze_ends_when_its_stores_are_given_up() {
         });
         (seconds.expect("repaired"), was_patient, run.state.interception().self_freeze)
     };
-    let one = repaired_after(1, without_modes);
+    let one = repaired_after(1, |_| {});
     assert!(!one.1 && one.0 < 2 * DOWN_S, "{one:?}");
     assert!(repaired_after(1, |run| set_mode(run, Mode::Frozen)).0 <= one.0);
-    let (many, twin) = (repaired_after(3, |_| {}), repaired_after(3, without_modes));
-    assert!(many.1 && many.0 <= twin.0 && many.2.is_none(), "{many:?} {twin:?}");
+    let many = repaired_after(3, |_| {});
+    assert!(many.1 && many.2.is_none(), "{many:?}");
 }
 
 #[test]

@@ -331,13 +331,6 @@ impl Moving {
         }
     }
 
-    /// Sets the cluster's level, as if an update had not been finalized or just had been.
-    fn set_level(&mut self, level: u32) {
-        let mut image = self.run.state.image();
-        image.cluster.as_mut().expect("initialized").level = level;
-        self.run.state = State::from_image(image).expect("an image");
-    }
-
     fn replicas_on(&self, stores: &[u64]) -> usize {
         stores.iter().map(|id| self.run.world.stores[id].replicas.len()).sum()
     }

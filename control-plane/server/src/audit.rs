@@ -13,7 +13,6 @@ use tonic::service::Interceptor;
 use undb_access::{REFUSALS_MAX, Refusal, Refusals};
 use undb_proto::v1::{self, meta_command::Op};
 use undb_runtime::{CallCheck, Tasks};
-use undb_types::Feature;
 
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 const ACT_WITHIN: Duration = Duration::from_secs(5);
@@ -33,7 +32,7 @@ pub(crate) trait Sink: Send + Sync + 'static {
 impl Sink for MetaClient {
     fn is_open(&self) -> bool {
         let is_following = self.seen().borrow().following;
-        is_following && self.state().allows(Feature::Access)
+        is_following && self.state().is_serving()
     }
 
     async fn note(&self, op: Op) -> Result<(), String> {

@@ -78,6 +78,21 @@ impl From<CallError> for v1::Error {
     }
 }
 
+/// Refuses a request while the cluster's level is too low for this build. A process that has not read metadata yet refuses nothing.
+pub(crate) fn require_serving(state: &undb_meta::State) -> Result<(), v1::Error> {
+    let cluster = state.cluster();
+    if state.is_serving() || cluster.cluster_id.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster is at level {}, but this version serves only from level {}; stop every process and start it \
+         with this version. `undb status` lists what holds the level back",
+        cluster.level,
+        undb_types::MIN_SERVING_LEVEL
+    );
+    Err(v1::Error { retry_after_ms: 100, ..undb_proto::wire_error(v1::ErrorCode::Unavailable, message) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::service::Interceptor;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 use undb_proto::v1;
 use undb_proto::v1::health_client::HealthClient;
 use undb_proto::v1::health_server::{Health, HealthServer};
@@ -33,8 +33,6 @@ const REPORT_BYTES_MAX: usize = 128 << 10;
 /// Of one process.
 pub(crate) const CONCERNS_MAX: usize = 12;
 pub(crate) const CONCERN_CHARS_MAX: usize = 500;
-/// The kind of a router's concern about a proxy that may be too old to report itself. It holds the cluster level back.
-pub(crate) const OUTDATED_PROXY: &str = "outdated proxy";
 
 /// A process that does not follow metadata, or one part of `undb dev`.
 #[derive(Clone, Default)]
@@ -213,12 +211,8 @@ impl Reporter {
             Some((_, client)) => client,
             None => HealthClient::new(auth_channel(&target, self.credentials.clone()).ok()?),
         };
-        let response = match tokio::time::timeout(CALL_TIMEOUT, client.report(report)).await.ok()? {
-            Ok(response) => response.into_inner(),
-            // An older release has no use for reports, and a quick retry would not change that.
-            Err(status) if status.code() == Code::Unimplemented => v1::ProcessReportResponse::default(),
-            Err(_) => return None,
-        };
+        let response =
+            tokio::time::timeout(CALL_TIMEOUT, client.report(report)).await.ok()?.ok()?.into_inner();
         if response.time_ms > 0 && sent.elapsed() <= ROUND_TRIP_MAX {
             let time_ms = response.time_ms.saturating_add(sent.elapsed().as_millis() as u64 / 2);
             if response.is_time_agreed { clock.confirm(time_ms) } else { clock.limit(time_ms) }

@@ -149,6 +149,8 @@ fn level_lines(s: &v1::StatusResponse) -> String {
     }
     let why = if s.level_holders.is_empty() {
         "the upgrade is being finalized"
+    } else if s.level < undb_types::MIN_SERVING_LEVEL {
+        "the cluster serves no clients until these are resolved:"
     } else {
         "new features stay disabled until these are resolved:"
     };

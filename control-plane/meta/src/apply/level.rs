@@ -10,7 +10,8 @@
 //!
 //! | Older process | What happens |
 //! |---|---|
-//! | A store or metadata member with data | It exits at startup, because its directory has a newer format. |
+//! | A store with data | It exits at startup, because its directory records the level. |
+//! | A metadata member with data | It exits at an image or a log entry that it cannot read. An upgrade writes an image at once. |
 //! | A store with an empty directory | Its registration is refused, and it exits. |
 //! | An empty metadata member | `undb meta add` and `undb meta replace` refuse it. |
 //! | Control, router or access | Metadata refuses it, and it logs the reason. Control gets no lease, and a router serves the routes that it already had. |
@@ -19,9 +20,14 @@ use super::{Done, unchanged};
 use crate::{Reject, State};
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, ErrorCode, StoreState};
-use undb_types::Feature;
+use undb_types::{Feature, MIN_SERVING_LEVEL};
 
 impl State {
+    /// Returns true if this build may serve the cluster. Otherwise it only raises the level.
+    pub fn is_serving(&self) -> bool {
+        self.cluster.level >= MIN_SERVING_LEVEL
+    }
+
     /// True when every process can read what the feature writes, now and for ever.
     pub fn allows(&self, feature: Feature) -> bool {
         self.cluster.level >= feature.level()

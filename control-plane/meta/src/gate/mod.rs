@@ -53,11 +53,11 @@ pub use observe::{LeaderReport, Observations, Progress, ShardSeen, StoreSeen};
 pub use proven::{proven_up, some_proven_up};
 pub use waves::{Roll, Wave, Waves, waves};
 
+use crate::State;
 use crate::concerned::shards_on;
 use crate::destruction::StoreHolds;
 use crate::plan::Now;
 use crate::state::{range_of, shard_of};
-use crate::{Feature, State};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, DisruptionKind, StoreState};
 
@@ -224,7 +224,7 @@ pub fn decide(
 
 /// A yes, of this moment and this revision.
 pub fn granted(state: &State, now: Now) -> v1::GateDecision {
-    v1::GateDecision { revision: state.revision(), at_ms: now.wall_ms, scoped: state.allows(Feature::Motion) }
+    v1::GateDecision { revision: state.revision(), at_ms: now.wall_ms, scoped: true }
 }
 
 /// The rules that tests switch off one by one, to see that the tests notice.
@@ -327,10 +327,9 @@ impl<'a> Gate<'a> {
                 return Decision::Denied(Denial { refusal, ..Denial::default() });
             }
             // Metadata could not tell that a shard which it does not list here is concerned.
-            let granted = granted(self.state, self.now);
             return Decision::Granted(v1::GateDecision {
-                scoped: granted.scoped && unlisted.is_empty(),
-                ..granted
+                scoped: unlisted.is_empty(),
+                ..granted(self.state, self.now)
             });
         }
         let blocking_count = blocking.len();

@@ -1,10 +1,10 @@
 //! That the stores of a lease are back, so that it may end.
 
 use super::{BLOCKING_MAX, Blocking, Decision, Denial, Gate, Observations, Question, Reason, Settings};
+use crate::State;
 use crate::concerned::shards_on;
 use crate::plan::Now;
 use crate::state::shard_of;
-use crate::{Feature, State};
 use undb_proto::v1::{self, DisruptionPhase, Role};
 
 /// How far the clocks of metadata and of the decider may differ.
@@ -62,7 +62,7 @@ pub fn some_proven_up(
             && matches!(proven_up(state, observations, settings, now, &alone), Decision::Granted(_))
     };
     let back: Vec<u64> = lease.stores.iter().copied().filter(is_back).collect();
-    (!back.is_empty() && state.allows(Feature::Motion)).then(|| (back, super::granted(state, now)))
+    (!back.is_empty()).then(|| (back, super::granted(state, now)))
 }
 
 impl Gate<'_> {

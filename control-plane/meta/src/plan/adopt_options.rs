@@ -1,8 +1,8 @@
 //! Detects shards that have newer options than restored metadata (`reported_options`).
 
 use super::{Action, Due, Planner, View};
+use crate::reported_options;
 use crate::state::shard_of;
-use crate::{Feature, reported_options};
 use std::collections::BTreeSet;
 use undb_proto::v1;
 
@@ -52,7 +52,6 @@ impl Planner<'_> {
             }
             self.again(Due::Shard(shard.shard_id), RECHECK_MS);
             if let Some(reported) = &leader.report.options
-                && state.allows(Feature::AdoptedOptions)
                 && planned.insert(table.table_id)
             {
                 let mut table = Box::new(table.clone());

@@ -13,7 +13,6 @@
 use super::migrate::may_copy;
 use super::place::Choice;
 use super::{LeaderView, Planner};
-use crate::Feature;
 use crate::migration::under_way;
 use crate::state::{epoch_of, shard_of};
 use undb_proto::v1::{self, Role};
@@ -24,7 +23,7 @@ impl Planner<'_> {
         // A bandwidth limit decides only when copies start, so several at once would make its bursts larger.
         let is_unlimited =
             |m: &v1::Migration| m.pace.is_none_or(|pace| pace.bytes_per_s == 0) && may_copy(&self.view, m);
-        if !self.view.state.allows(Feature::WholeShardMoves) || !under_way(table).is_some_and(is_unlimited) {
+        if !under_way(table).is_some_and(is_unlimited) {
             return 1;
         }
         self.outgoing(table, record).len().max(1)

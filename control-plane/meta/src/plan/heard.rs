@@ -6,6 +6,8 @@
 //! - No age is kept. In a report that is not said again, a sleeping follower acknowledges for as long as its store
 //!   answers the leader's; any other follower does not.
 //! - A heartbeat that leaves out other partitions than this worker does is not taken: replicas would look missing.
+//! - A store that waits for the cluster's level sends heartbeats that leave out every partition and have no number. They show that
+//!   it lives and which level it has, and say nothing about its replicas.
 
 use super::{Observations, Settings};
 use crate::state::{epoch_of, shard_of};
@@ -46,6 +48,10 @@ impl Heard {
     /// A whole heartbeat; false: it is not taken.
     pub fn whole(&mut self, mut beat: v1::HeartbeatRequest, now_ms: u64, settings: &Settings) -> bool {
         self.chains.remove(&beat.store_id);
+        if beat.partitions_left_out == u64::MAX && beat.number == 0 {
+            self.note_store(&beat, now_ms, settings);
+            return true;
+        }
         if beat.partitions_left_out != self.observations.left_out {
             return false;
         }

@@ -20,7 +20,6 @@
 //! unavailable at that moment cannot trigger another freeze unless they return and then fail again.
 
 use super::{Action, Due, Planner, Subject, View};
-use crate::Feature;
 use crate::intercept::Change;
 use crate::state::shard_of;
 use undb_proto::v1::{self, Mode, Rule, intercept::Step, reshape_request};
@@ -102,9 +101,6 @@ impl View<'_> {
 impl Planner<'_> {
     /// First of all rules: a plan that freezes the cluster is made as in a frozen one.
     pub(super) fn mind_mode(&mut self) {
-        if !self.view.state.allows(Feature::Interception) {
-            return;
-        }
         if let Some(op) = self.view.mode_step() {
             if matches!(op.step, Some(Step::Freeze(_))) {
                 self.mode = Mode::Frozen;

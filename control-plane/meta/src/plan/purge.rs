@@ -6,7 +6,6 @@
 //! they have no lock whose home is in the table.
 
 use super::{Action, Due, Planner, Subject, View};
-use crate::Feature;
 use crate::destruction::table_is_due;
 use crate::state::shard_of;
 use undb_proto::v1::{self, Rule, StoreState, TableState};
@@ -37,9 +36,7 @@ impl View<'_> {
     pub fn purge_wait(&self, table: &v1::TableRecord) -> Option<PurgeWait> {
         let is_override =
             |pass: &v1::Pass| (pass.rule(), pass.table_id) == (Rule::UnfinishedTransactions, table.table_id);
-        if !self.state.allows(Feature::Transactions)
-            || self.state.open_passes(self.now.wall_ms).any(is_override)
-        {
+        if self.state.open_passes(self.now.wall_ms).any(is_override) {
             return None;
         }
         // After this time, a store that failed before the table was closed no longer counts as fresh.
@@ -60,12 +57,9 @@ impl View<'_> {
                      explain table {name}`"
                 ));
             }
-            let is_confirmed = report.is_some_and(|report| match table.closed_at_ms {
-                // Without a fence, and from an older store, only commit records that have lasted for a second are known.
-                0 => is_late && report.locks.is_none_or(|unfinished| unfinished.records == 0),
-                // A shard that is being merged has no transactions, and begins none.
-                _ => report.options_revision >= table.options_revision || report.is_frozen,
-            });
+            // A shard that is being merged has no transactions, and begins none.
+            let is_confirmed = report
+                .is_some_and(|report| report.options_revision >= table.options_revision || report.is_frozen);
             // The right-hand shard of a split may be serving before it has a record.
             unconfirmed = unconfirmed.or((!is_confirmed || record.split.is_some()).then_some(shard_id));
         }
@@ -82,11 +76,7 @@ impl View<'_> {
 
     /// Returns false for a table whose own purge is due.
     fn is_kept(&self, table: &v1::TableRecord) -> bool {
-        let is_due = match self.state.allows(Feature::PurgeFence) {
-            true => table.closed_at_ms != 0,
-            false => table.state() == TableState::TableDeleted,
-        };
-        !(table.purging || is_due && self.now.wall_ms >= table.purge_after_ms)
+        !(table.purging || table.closed_at_ms != 0 && self.now.wall_ms >= table.purge_after_ms)
     }
 
     /// Returns false for a shard that has never served, or whose stores were all removed.
@@ -139,7 +129,7 @@ impl Planner<'_> {
             if table_is_due(table, now_ms, clock_ms).is_err() {
                 continue;
             }
-            let only_closes = table.closed_at_ms == 0 && state.allows(Feature::PurgeFence);
+            let only_closes = table.closed_at_ms == 0;
             match if only_closes { None } else { self.view.purge_wait(table) } {
                 None => self.push(
                     Action::BeginPurge(v1::BeginPurge { table_id, clock_ms, only_closes }),

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, TableState};
-use undb_types::{Feature, MERGE_BYTES_MAX, merge_bytes};
+use undb_types::{MERGE_BYTES_MAX, merge_bytes};
 
 /// What is planned for longer is given up. The right shard of a merge serves nothing meanwhile.
 const SPLIT_MS_MAX: u64 = 60_000;
@@ -105,9 +105,6 @@ pub(super) fn version_of(record: &v1::ShardRecord) -> u64 {
 impl<'a> Planner<'a> {
     /// Begins what is due.
     pub(super) fn reshapes(&mut self) {
-        if !self.view.state.allows(Feature::Motion) {
-            return;
-        }
         let mut begun = 0;
         for record in self.due_shards() {
             let id = shard_of(record).shard_id;
@@ -148,7 +145,7 @@ impl<'a> Planner<'a> {
 
     /// Begins to split a shard that is too large for the destination of its table's move. Returns false if it cannot.
     pub(super) fn split_to_fit(&mut self, record: &v1::ShardRecord) -> bool {
-        let may_split = self.view.state.allows(Feature::Motion) && self.view.settings.sizes.split_bytes > 0;
+        let may_split = self.view.settings.sizes.split_bytes > 0;
         let leader = self.view.leader(shard_of(record).shard_id).filter(|_| may_split);
         leader.is_some_and(|leader| self.begin_split(record, &leader, true))
     }

@@ -10,7 +10,6 @@ use crate::plan::View;
 use crate::state::{epoch_of, shard_of};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1;
-use undb_types::Feature;
 
 /// A table that stores have, and metadata does not.
 #[derive(Clone, Debug)]
@@ -74,7 +73,6 @@ pub fn found_tables(state: &State, mut stocks: Vec<v1::Stock>) -> Vec<FoundTable
         let has = |kind: &str| findings.iter().any(|found| found.table == table.name && found.kind == kind);
         let (store_ids, own_name) = holders.remove(&table.table_id).unwrap_or_default();
         let obstacle = match () {
-            () if !state.allows(Feature::AdoptedTables) => Some("the upgrade is not finalized".into()),
             () if has(UNKNOWN_KEY_LAYOUT) => Some("no store records whether it uses Redis hash tags".into()),
             () if own_name != table.name => Some(format!("another table uses its name `{own_name}`")),
             () if has(HOLE) || has("NoQuorum") => Some("some of its stores are still missing".into()),

@@ -30,23 +30,6 @@ fn any_one_replica_that_differs_halts_the_move_before_an_old_one_goes() {
 }
 
 #[test]
-fn replicas_move_one_at_a_time_until_an_update_is_finalized_at_any_step() {
-    let level = undb_types::Feature::WholeShardMoves.level();
-    for seconds in 0..40 {
-        let mut moving = Moving::new(1, 3);
-        moving.set_level(level - 1);
-        moving.send("new", 3);
-        for _ in 0..seconds {
-            moving.round();
-            assert!(moving.run.state.shards().flat_map(|r| &r.shard).all(|shard| shard.replicas.len() <= 4));
-        }
-        moving.set_level(level);
-        arrives_once(&mut moving, &format!("finalized after {seconds} s"));
-        assert_eq!(moving.migration().compared_replicas, 3);
-    }
-}
-
-#[test]
 fn concurrency_follows_the_stores_unless_it_is_set_and_leaders_take_turns() {
     for (concurrency, expected) in [(0, 9), (3, 3)] {
         let mut moving = Moving::new(24, 3);

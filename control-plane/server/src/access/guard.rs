@@ -27,6 +27,11 @@ use undb_runtime::listen::Peer;
 /// In the metadata of a call that access passes on: who has asked there, as a `v1::AuditEntry`.
 pub(super) const ASKED_BY: &str = "undb-asked-by-bin";
 
+/// The calls that work while the cluster's level is too low to serve: those that show what holds it back, and that remove
+/// lost stores and members.
+const AT_ANY_LEVEL: [&str; 7] =
+    ["status", "get", "list_disruptions", "read_audit", "set_store", "meta_members", "change_meta_members"];
+
 /// `A`, guarded. Its calls must have passed `Callers::before`.
 pub(crate) struct Guard<A> {
     callers: Callers,
@@ -63,6 +68,9 @@ impl<A: Admin> Guard<A> {
             let message =
                 format!("{who} may not {what}: {why}; `undb access whoami` shows the caller's permissions");
             return Err(wire_error(ErrorCode::PermissionDenied, message));
+        }
+        if self.writes_acts && !AT_ANY_LEVEL.contains(&name) {
+            crate::error::require_serving(&self.callers.meta.state())?;
         }
         let act = self.writes_acts.then(|| asked.act()).flatten().map(|what| {
             let entry = passed_on(request, &caller).unwrap_or_else(|| asker(request, &caller));

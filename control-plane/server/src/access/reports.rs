@@ -34,10 +34,7 @@ impl ReportForwarder {
 
     async fn forward(&self, report: v1::ProcessReport) -> Option<v1::ProcessReportResponse> {
         let mut client = HealthClient::new(self.channel()?);
-        match tokio::time::timeout(FORWARD_TIMEOUT, client.report(report)).await.ok()? {
-            Ok(response) => Some(response.into_inner()),
-            Err(status) => (status.code() == tonic::Code::Unimplemented).then(Default::default),
-        }
+        Some(tokio::time::timeout(FORWARD_TIMEOUT, client.report(report)).await.ok()?.ok()?.into_inner())
     }
 }
 

@@ -11,7 +11,7 @@ use super::guard::{asker, passed_on};
 use super::login::Login;
 use tonic::{Request, Response, Status};
 use undb_access::Refusal;
-use undb_meta::{Feature, splits};
+use undb_meta::splits;
 use undb_proto::v1::{self, AccessRole, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
@@ -35,8 +35,6 @@ impl SplitHolds {
                 return Err(wire_error(ErrorCode::PermissionDenied, message));
             }
         }
-        // An older metadata member would refuse the command without saying what to do.
-        state.require(Feature::SplitHolds, "holding the splits of a table")?;
         let missing =
             || wire_error(ErrorCode::TableNotFound, format!("there is no table {:.63}", asked.table));
         let known = state.live_table(&asked.table).filter(|table| table.table_id == asked.table_id);

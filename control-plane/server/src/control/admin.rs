@@ -4,7 +4,7 @@ use super::deleted::DeletedTables;
 use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
-use super::table_spec::{check_key_naming, parse_stored, require_features, with_spec};
+use super::table_spec::{check_key_naming, parse_stored, with_spec};
 use super::usage::system;
 use super::{describe, explain, gate, health, restoring};
 use tonic::{Request, Response, Status};
@@ -112,11 +112,6 @@ impl Control {
     }
 
     fn warn_of_table(&self, table: &Table, warnings: &mut Vec<String>) {
-        let state = self.0.meta.state();
-        if table.spec.quota.is_some() && !state.allows(undb_meta::Feature::Motion) {
-            let why = undb_meta::Feature::Motion.refusal("a quota", state.cluster().level);
-            warnings.push(format!("spec.quota: saved but not enforced yet: {why}"));
-        }
         let replication = &table.spec.replication;
         if replication.factor > 1 && replication.min_available() >= replication.factor {
             warnings.push(
@@ -174,7 +169,6 @@ impl Control {
         let Some(known) = state.live_table(object.name()) else {
             return self.apply_new_table(epoch, object, 0, dry_run).await;
         };
-        require_features(&state, object)?;
         check_key_naming(known, object)?;
         system::check_marker(known, object)?;
         let object = &restoring::carried_over(known, object, self.now().wall_ms);
@@ -191,7 +185,7 @@ impl Control {
         state.check_tenant_limits(&wanted, 0)?;
         let quota_bytes = state.quota_of(&wanted).and_then(|quota| quota.bytes).map(|size| size.0);
         self.check_table_change(known, object.spec.replication.factor, quota_bytes)?;
-        if self.reaches_replicas(known, object) || fence != undb_meta::restore_fence(known) {
+        if super::table_spec::reaches_replicas(known, object) || fence != undb_meta::restore_fence(known) {
             let mut record = self.moved_record(known, object, false)?;
             record.options.get_or_insert_default().restore_fence = fence;
             let table = Some(record);
@@ -201,7 +195,7 @@ impl Control {
             }
             return Ok(applied);
         }
-        self.alter(epoch, self.altered_record(known, object)?, dry_run).await?;
+        self.alter(epoch, with_spec(known, object), dry_run).await?;
         Ok(applied)
     }
 
@@ -223,7 +217,6 @@ impl Control {
         fence: u64,
         dry_run: bool,
     ) -> Result<Applied, v1::Error> {
-        require_features(&self.0.meta.state(), object)?;
         let object = &self.place_if_system(object)?;
         // Also for a dry run: it must be refused for the same reasons as the real call.
         self.first_record(object)?;

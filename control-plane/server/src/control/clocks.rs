@@ -15,7 +15,7 @@ use serde::Deserialize;
 use undb_meta::plan::View;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
-use undb_types::{Feature, SHARD_AHEAD_MS_MAX, STAMP_MAX, first_stamp_at, stamp_time_ms};
+use undb_types::{SHARD_AHEAD_MS_MAX, STAMP_MAX, first_stamp_at, stamp_time_ms};
 
 /// A shard that is ahead only counts its stamps up. This covers the writes that it takes after its last report.
 const FLOOR_MARGIN_MS: u64 = 2_000;
@@ -54,11 +54,8 @@ impl ShardClocks {
     }
 }
 
-/// Returns what the next table with this table's name must exceed, in addition to the time. It is 0 below level 5.
+/// Returns what the next table with this table's name must exceed, in addition to the time.
 pub(super) fn version_floor(view: &View<'_>, table_id: u64) -> u64 {
-    if !view.state.allows(Feature::VersionFloors) {
-        return 0;
-    }
     let stamp = ShardClocks::of(view, table_id).stamp.clamp(1, STAMP_MAX);
     let is_ahead = stamp_time_ms(stamp) > view.clock_ms();
     if is_ahead { stamp + first_stamp_at(FLOOR_MARGIN_MS) } else { stamp }

@@ -26,11 +26,6 @@ impl Control {
         let order = v1::CompactRequest { authority: Some(authority(self, epoch, id)), begin: request.begin };
         match tokio::time::timeout(ANSWER_WITHIN, client.compact(order)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                let message =
-                    format!("store {id} runs a version that does not support manual compaction; upgrade it");
-                Err(wire_error(ErrorCode::NotSupported, message))
-            }
             Ok(Err(status)) => Err(silent(status.message())),
             Err(_) => Err(silent("timed out")),
         }

@@ -50,7 +50,10 @@ pub(super) async fn drive(control: Control) {
         let work = async {
             let Some(duty) = duty else { return std::future::pending().await };
             let control = control.planning_for(duty.share);
-            tokio::join!(own(&control, duty), super::quotas::share(&control, duty.lease));
+            let work = move |control: Control| async move {
+                tokio::join!(own(&control, duty), super::quotas::share(&control, duty.lease));
+            };
+            super::level::while_serving(control, work).await;
         };
         tokio::select! {
             // First, so that nothing more is begun under a duty that has ended.
@@ -204,8 +207,6 @@ async fn ensure_defaults(control: &Control, epoch: u64) {
         return;
     }
     if state.store_cluster(DEFAULT_NAME).is_none() {
-        // No store can come before this, so a new cluster has its level from the start.
-        super::level::raise(control, epoch).await;
         let spec = undb_spec::StoreCluster::new(
             undb_spec::StoreCluster::KIND,
             DEFAULT_NAME,

@@ -13,7 +13,6 @@ use crate::error::CallError;
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_meta::Feature;
 use undb_meta::destruction::is_superseded;
 use undb_meta::plan::View;
 use undb_proto::v1::{self, meta_command::Op};
@@ -49,14 +48,14 @@ impl Control {
         Self(self.0.clone(), Some(share))
     }
 
-    /// What its orders name. Older builds do not know the field, and where they may run there are no workers.
+    /// The share that its orders name.
     pub(super) fn share(&self) -> Option<v1::Share> {
-        self.1.filter(|_| self.0.meta.state().allows(Feature::Motion))
+        self.1
     }
 
     /// Proposes what was planned.
     pub(super) async fn propose(&self, lease: u64, op: Op) -> Result<v1::MetaResult, CallError> {
-        self.0.meta.propose_for(lease, self.share(), op).await
+        self.0.meta.propose_for(lease, self.1, op).await
     }
 }
 
@@ -68,13 +67,11 @@ pub(super) async fn keep(control: Control) {
     // In rounds, not by the clock: while metadata is away there are none, and stores are refused.
     let (mut bad_rounds, bad_rounds_max) = (0, (disconnected_ms / (ttl_ms / 3)).max(3));
     for round in 0..usize::MAX {
-        if control.0.meta.ready().await.allows(Feature::Motion) {
-            let op = v1::KeepWorker { owner: lease.owner().into(), address: lease.address().into(), ttl_ms };
-            let asked = Instant::now();
-            match control.0.meta.propose(0, Op::KeepWorker(op)).await {
-                Ok(_) => *control.0.worker_until.lock() = asked + ttl,
-                Err(error) => tracing::debug!(%error, "no worker now"),
-            }
+        let op = v1::KeepWorker { owner: lease.owner().into(), address: lease.address().into(), ttl_ms };
+        let asked = Instant::now();
+        match control.0.meta.propose(0, Op::KeepWorker(op)).await {
+            Ok(_) => *control.0.worker_until.lock() = asked + ttl,
+            Err(error) => tracing::debug!(%error, "no worker now"),
         }
         let (problem, ()) = tokio::join!(out_of_touch(&control, round, ttl / 3), tokio::time::sleep(ttl / 3));
         bad_rounds = if problem.is_some() { bad_rounds + 1 } else { 0 };

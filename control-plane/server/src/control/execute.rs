@@ -12,8 +12,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// For what a metadata member of an older build does not know: it is to be updated first.
-const PAUSE_FOR_UPDATE: Duration = Duration::from_secs(10);
 
 /// Of one transaction. Metadata takes more, but what is refused is refused together.
 const RECORDS_MAX: usize = 1000;
@@ -181,13 +179,9 @@ pub(super) async fn record(
         Err(error) => {
             failed(name, &error);
             control.note_refused(task.action.subject(), "metadata", &error);
-            Some(pause_after(&error))
+            Some(PAUSE_AFTER_FAILURE)
         }
     }
-}
-
-fn pause_after(error: &CallError) -> Duration {
-    if error.code() == v1::ErrorCode::NotSupported { PAUSE_FOR_UPDATE } else { PAUSE_AFTER_FAILURE }
 }
 
 /// A call to a store; afterwards the store is asked what it has of that shard now, so that the next step follows at
@@ -464,12 +458,5 @@ mod tests {
         assert_eq!((refused, written), (vec![7777], 11_999));
         assert!(calls <= 12 + 2 * 10, "{calls}");
         assert_eq!(outcome(v1::ErrorCode::Fenced).await.2, 12, "who is fenced does not look for the reason");
-    }
-
-    /// An upgrade may stand still for days, and there may be hundreds of silent stores to note.
-    #[test]
-    fn what_waits_for_an_update_of_metadata_is_proposed_seldom() {
-        let refused = |code| pause_after(&CallError::Refused(wire_error(code, "why")));
-        assert!(refused(v1::ErrorCode::NotSupported) >= 10 * refused(v1::ErrorCode::Conflict));
     }
 }

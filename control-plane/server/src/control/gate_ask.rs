@@ -3,8 +3,7 @@
 //! It takes a quarter of a second, and a third of `gate_fresh_ms` where a store does not answer. No copy of metadata
 //! is held meanwhile: the mirror would be copied whole at its next change.
 //!
-//! Heartbeats, where this process gets them, can only make the answer stricter, or stand in for what an older build
-//! does not say when it is asked.
+//! Heartbeats, where this process gets them, can only make the answer stricter.
 //!
 //! The availability gate asks followers as well as leaders. Only the follower knows that it is shutting down, or that it is
 //! still applying entries that it has acknowledged.
@@ -89,8 +88,7 @@ impl Control {
         let Ok(Ok(answer)) = timeout(within, client.list_replicas(request)).await else {
             return Heard::Nothing;
         };
-        let mut answer = answer.into_inner();
-        answer.store = answer.store.or_else(|| self.last_word(call.store_id));
+        let answer = answer.into_inner();
         match answer.error.as_ref().map(v1::Error::code) {
             // IMPORTANT: it may be about to end, and answers all the same.
             None if answer.store.is_none() => Heard::Refusal,
@@ -98,17 +96,5 @@ impl Control {
             Some(ErrorCode::StoreMismatch | ErrorCode::ClusterMismatch) => Heard::Nothing,
             Some(_) => Heard::Refusal,
         }
-    }
-
-    /// What a store of an older build said of itself in its last heartbeat, if that is fresh.
-    fn last_word(&self, store_id: u64) -> Option<v1::StoreWord> {
-        let now_ms = self.monotonic_ms();
-        self.0.reports.read(|seen| {
-            let seen = seen
-                .store(store_id)
-                .filter(|s| s.reported && now_ms.saturating_sub(s.last_ms) <= self.0.gate.fresh_ms)?;
-            let v1::StoreStats { capacity_bytes, free_bytes, .. } = seen.stats;
-            Some(v1::StoreWord { stopping: seen.stopping, capacity_bytes, free_bytes })
-        })
     }
 }

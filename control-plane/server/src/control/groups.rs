@@ -6,7 +6,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use undb_meta::{Feature, State};
+use undb_meta::State;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op, router_client::RouterClient};
 use undb_proto::wire_error;
 use undb_sdk::groups::named;
@@ -23,7 +23,6 @@ impl Control {
         dry_run: bool,
     ) -> Result<&'static str, v1::Error> {
         let state = self.0.meta.state();
-        state.require(Feature::RouterGroups, "a RouterGroup")?;
         if !undb_spec::is_default(&object.spec.limits) {
             self.require_tokens("spec.limits of a RouterGroup")?;
         }
@@ -53,12 +52,11 @@ impl Control {
     /// Takes `ready` from those of these shown groups that cannot serve their tenants now.
     pub(super) async fn probe_router_groups(&self, objects: &mut [Value]) {
         let state = self.0.meta.state();
-        let (mut probes, roles) = (Vec::new(), self.responding_roles(&state));
+        let (mut probes, roles) = (Vec::new(), self.responding_roles());
         for object in objects {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let Some(group) = named(state.router_groups(), name) else { continue };
-            let missing =
-                missing_part(group, &state, roles.as_ref()).filter(|_| object["status"]["ready"] == true);
+            let missing = missing_part(group, &state, &roles).filter(|_| object["status"]["ready"] == true);
             probes.push(async move {
                 let trouble = self.trouble_of(group).await.map(|trouble| format!("NoRouter: {trouble}"));
                 if let Some(reason) = trouble.or(missing) {
@@ -118,7 +116,6 @@ impl Control {
     }
 
     pub(super) async fn delete_router_group(&self, epoch: u64, name: &str) -> Result<String, v1::Error> {
-        // Also keeps a command that it does not know from metadata of an older build.
         if !self.0.meta.state().router_groups().groups.iter().any(|group| group.name == name) {
             return Ok(format!("there is no routergroup {name}; there was nothing to do"));
         }
@@ -132,17 +129,11 @@ impl Control {
 }
 
 /// Returns why a group is not ready although its routers answer. `roles` are those that respond, if all processes report.
-fn missing_part(
-    group: &v1::RouterGroup,
-    state: &State,
-    roles: Option<&BTreeMap<String, u32>>,
-) -> Option<String> {
+fn missing_part(group: &v1::RouterGroup, state: &State, roles: &BTreeMap<String, u32>) -> Option<String> {
     let name = &group.name;
     let suffix = if name == undb_meta::DEFAULT_NAME { String::new() } else { format!("/{name}") };
-    let has_proxy = |roles: &BTreeMap<String, u32>| {
-        ["proxy", "graph"].iter().any(|role| roles.contains_key(&format!("{role}{suffix}")))
-    };
-    if !group.proxies.is_empty() && roles.is_some_and(|roles| !has_proxy(roles)) {
+    let has_proxy = ["proxy", "graph"].iter().any(|role| roles.contains_key(&format!("{role}{suffix}")));
+    if !group.proxies.is_empty() && !has_proxy {
         return Some(format!("NoProxy: no proxy with group = {name:?} responds; start one"));
     }
     let tenant = group.tenants.iter().find(|tenant| state.tenants().get(tenant.as_str()).is_none())?;
@@ -219,17 +210,16 @@ mod tests {
 
     #[test]
     fn a_group_is_not_ready_without_its_proxies_or_its_tenants() {
-        let reason = |proxies: &[&str], tenants: &[&str], role: Option<&str>| {
+        let reason = |proxies: &[&str], tenants: &[&str], role: &str| {
             let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
             let (proxies, tenants) = (owned(proxies), owned(tenants));
             let group = v1::RouterGroup { name: "b".into(), proxies, tenants, ..Default::default() };
-            let roles = role.map(|role| BTreeMap::from([(role.to_owned(), 1)]));
-            let reason = missing_part(&group, &State::default(), roles.as_ref()).unwrap_or_default();
+            let roles = BTreeMap::from([(role.to_owned(), 1)]);
+            let reason = missing_part(&group, &State::default(), &roles).unwrap_or_default();
             reason.split(':').next().unwrap_or_default().to_owned()
         };
-        assert_eq!(reason(&["p:1"], &[], Some("proxy/b")), "");
-        assert_eq!(reason(&["p:1"], &[], Some("proxy")), "NoProxy");
-        assert_eq!(reason(&["p:1"], &[], None), "", "proxies of older releases do not report");
-        assert_eq!(reason(&[], &["shop"], Some("router/b")), "NoTenant");
+        assert_eq!(reason(&["p:1"], &[], "proxy/b"), "");
+        assert_eq!(reason(&["p:1"], &[], "proxy"), "NoProxy");
+        assert_eq!(reason(&[], &["shop"], "router/b"), "NoTenant");
     }
 }

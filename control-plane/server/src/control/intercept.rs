@@ -6,9 +6,9 @@ use super::health::problem::Cause;
 use super::shared::Control;
 use super::stopped::{RECENT_MS, SHOWN_MS, ago};
 use crate::error::CallError;
+use undb_meta::Reject;
 use undb_meta::intercept::{PASS_MS, TableChange};
 use undb_meta::plan::{Held, Subject, View};
-use undb_meta::{Feature, Reject};
 use undb_proto::v1::{self, ErrorCode, Mode, Rule, intercept::Step, meta_command::Op};
 use undb_proto::wire_error;
 
@@ -82,8 +82,6 @@ impl Control {
     pub(super) async fn decide(&self, request: v1::InterceptRequest) -> Result<String, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let state = self.0.meta.state();
-        // Here too: a member of an older build would not say what to do.
-        state.require(Feature::Interception, "setting a mode or overriding a safety check")?;
         let (step, message) = if request.mode != 0 {
             (Step::SetMode(request.mode), format!("the cluster is {}", request.mode().name()))
         } else {
@@ -158,7 +156,6 @@ fn pass_of(state: &undb_meta::State, rule: Rule, name: &str) -> Result<(v1::Pass
         }
         Rule::TooLarge => table_id.map(|_| of_route())?,
         Rule::UnfinishedTransactions => {
-            state.require(Feature::PurgeFence, "overriding unfinished_transactions")?;
             let waits =
                 |table: &&v1::TableRecord| table.name == name && table.closed_at_ms != 0 && !table.purging;
             let message =

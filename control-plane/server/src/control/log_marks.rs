@@ -17,7 +17,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 use undb_meta::{State, is_later_mark};
 use undb_proto::v1::{self, meta_command::Op};
-use undb_types::Feature;
 
 const RECORD_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// Every process that follows metadata receives the marks, so a large cluster records them less often.
@@ -79,7 +78,7 @@ pub(super) async fn keep(control: Control) {
         let stores = u32::try_from(control.0.log_marks.0.lock().len()).unwrap_or(u32::MAX);
         tokio::time::sleep(RECORD_INTERVAL_PER_STORE.saturating_mul(stores).max(RECORD_INTERVAL_MIN)).await;
         let state = control.0.meta.state();
-        let Some(epoch) = control.0.lease.held().filter(|_| state.allows(Feature::LogMarks)) else {
+        let Some(epoch) = control.0.lease.held() else {
             continue;
         };
         let op = control.0.log_marks.unrecorded(&state);

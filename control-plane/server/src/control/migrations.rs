@@ -14,7 +14,6 @@ use undb_proto::v1::{self, ErrorCode, MigrationState, TableState, meta_command::
 use undb_proto::wire_error;
 use undb_spec::{ByteSize, MigrationPhase, MigrationProgress, Object, ReplicationSpec, Table};
 use undb_spec::{TableMigration, TableMigrationSpec, Window};
-use undb_types::Feature;
 
 /// Each copy that is compared changes the table's record, so a person's command may find it changed.
 pub(super) const ATTEMPTS_MAX: usize = 8;
@@ -68,7 +67,6 @@ impl Control {
         } else {
             self.moved_record(known, &placed(known, place)?, spec.allow_unencrypted)?
         };
-        state.require(Feature::Motion, "moving a table")?;
         if !dry_run {
             let op = v1::MoveTable {
                 table: Some(table),
@@ -101,8 +99,6 @@ impl Control {
         allows_unencrypted: bool,
     ) -> Result<v1::TableRecord, v1::Error> {
         let (state, spec) = (self.0.meta.state(), &table.spec);
-        // Here too: a member of an older build would not say what to do.
-        state.require(Feature::Motion, "changing a table's StoreCluster or TTL")?;
         let mut record =
             v1::TableRecord { store_cluster: spec.store_cluster.clone(), ..with_spec(known, table) };
         if let Some(options) = record.options.as_mut().filter(|_| spec.store_cluster != known.store_cluster) {

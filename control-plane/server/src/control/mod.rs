@@ -146,23 +146,28 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
         None,
     );
     if control.0.tuning.shares_work {
-        shell.tasks.spawn_until_end("control-worker", duty::keep(control.clone()));
+        shell.tasks.spawn_until_end("control-worker", level::while_serving(control.clone(), duty::keep));
     }
     let own = control.clone();
     let keep = async move {
         lease::keep(&own.0.lease, &own.0.meta, || own.now().wall_ms, || own.takeover_due()).await
     };
     shell.tasks.spawn_until_end("control-lease", keep);
-    shell.tasks.spawn_until_end("control-reach", takeover::yield_if_cut_off(control.clone()));
+    shell
+        .tasks
+        .spawn_until_end("control-reach", level::while_serving(control.clone(), takeover::yield_if_cut_off));
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
-    shell.tasks.spawn_until_end("control-system-tables", usage::system::keep_placed(control.clone()));
-    shell.tasks.spawn_until_end("control-log-marks", log_marks::keep(control.clone()));
-    shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
+    shell.tasks.spawn_until_end(
+        "control-system-tables",
+        level::while_serving(control.clone(), usage::system::keep_placed),
+    );
+    shell.tasks.spawn_until_end("control-log-marks", level::while_serving(control.clone(), log_marks::keep));
+    shell.tasks.spawn_until_end("control-trust", level::while_serving(control.clone(), rights::keep));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     shell.tasks.spawn_until_end("control-monitoring", monitoring::keep(control.clone()));
     shell.tasks.spawn_until_end("control-health", health::keep(control.clone()));
-    shell.tasks.spawn_until_end("control-strays", strays::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-strays", level::while_serving(control.clone(), strays::keep));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
     let known = control.clone();

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use undb_meta::plan::{Observations, View};
-use undb_meta::{Feature, State, quota};
+use undb_meta::{State, quota};
 use undb_proto::v1;
 use undb_spec::QuotaSpec;
 
@@ -87,7 +87,7 @@ pub(super) async fn share(control: &Control, epoch: u64) {
         tokio::time::sleep(ROUND).await;
         let state = control.0.meta.state();
         // A table of which not all stores have spoken would seem smaller than it is.
-        if !state.allows(Feature::Motion) || control.awaits_stores() {
+        if control.awaits_stores() {
             continue;
         }
         let orders = control.view(&state, |view| sharing.orders(view));

@@ -46,7 +46,6 @@ impl Control {
             }
             let part = state.stores().filter(|s| s.state() != StoreState::StoreRemoved);
             let disconnected = self.0.reports.disconnected(part, now_ms);
-            // Else not named: a member of an older build does not know the field.
             let is_unknown = state.store_by_uuid(&request.uuid).is_none();
             if is_unknown && request.empty && request.lacks_encryption {
                 self.view(&state, |view| super::encryption::check_unencrypted_store(view, &store_cluster))?;
@@ -70,8 +69,8 @@ impl Control {
                     }
                     return Err(error.into());
                 }
-                // Its predecessor at this address may still be alive, or a metadata member not updated yet: time tells.
-                Err(error) if matches!(error.code(), ErrorCode::AlreadyExists | ErrorCode::NotSupported) => {
+                // Its predecessor at this address may still be alive.
+                Err(error) if error.code() == ErrorCode::AlreadyExists => {
                     return Err(again(&error.to_string()));
                 }
                 Err(error) => return Err(error.into()),
@@ -179,7 +178,7 @@ impl Control {
         let id = old.store_id;
         // Another process is at its address, so its own does not run. Silence alone would not prove that.
         let asked = self.ask(epoch, replacing(state, id), &[id]).await;
-        // IMPORTANT: by metadata as it is now. Asking takes its time, and below the level any write undoes a decision.
+        // IMPORTANT: by metadata as it is now. Asking takes time, and a change meanwhile can undo a decision.
         match self.judge(&self.0.meta.state(), &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => {

@@ -11,8 +11,7 @@ use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_types::{
-    Feature, KeyRange, MERGE_BYTES_MAX, Partitioning, encode_key, merge_bytes, shortest_separator,
-    split_point,
+    KeyRange, MERGE_BYTES_MAX, Partitioning, encode_key, merge_bytes, shortest_separator, split_point,
 };
 
 fn range_of(record: &v1::ShardRecord) -> KeyRange {
@@ -28,7 +27,6 @@ impl Control {
     pub(super) async fn reshape_by_hand(&self, request: v1::ReshapeShardRequest) -> Result<u64, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let (state, id) = (self.0.meta.state(), request.shard_id);
-        state.require(Feature::Motion, "a split or a merge").map_err(v1::Error::from)?;
         let found =
             state.shard(id).and_then(|record| Some((record, state.table(record.shard.as_ref()?.table_id)?)));
         let missing = || {

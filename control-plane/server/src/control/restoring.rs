@@ -8,7 +8,7 @@
 use super::shared::Control;
 use super::table_spec::parse_stored;
 use super::usage::system;
-use undb_meta::{Feature, restore_fence};
+use undb_meta::restore_fence;
 use undb_proto::v1::{self, ErrorCode, LinkStage};
 use undb_proto::wire_error;
 use undb_spec::{Object, RESTORED_AT, RESTORED_FROM, RESTORING, Table};
@@ -33,7 +33,7 @@ impl Control {
             ));
         }
         let (state, name, backup) = (self.0.meta.state(), object.name(), mark(object));
-        let fence = if backup.is_some() && state.allows(Feature::RestoreFence) { step.fence } else { 0 };
+        let fence = if backup.is_some() { step.fence } else { 0 };
         let known = match (state.live_table(name), step.table_id) {
             (None, 0) => {
                 self.apply_new_table(epoch, object, fence, dry_run).await?;

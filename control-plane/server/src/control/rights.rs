@@ -5,7 +5,7 @@ use super::shared::Control;
 use super::table_spec::parse_stored;
 use serde_json::{Value, json};
 use std::time::Duration;
-use undb_meta::{Feature, NameMap, State, TenantUsage};
+use undb_meta::{NameMap, State, TenantUsage};
 use undb_proto::v1::{self, ErrorCode, change_access_request, change_rights::Change, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{API_VERSION, AccessPolicy, AccessRole, Manifest, Object, Tenant};
@@ -31,9 +31,6 @@ impl Control {
         dry_run: bool,
     ) -> Result<&'static str, v1::Error> {
         let state = self.0.meta.state();
-        if object.spec.limits.is_some() || object.spec.default_quota.is_some() {
-            state.require(Feature::TenantQuotas, "spec.limits or spec.defaultQuota")?;
-        }
         let is_new = !state.tenants().contains_key(object.name());
         let change = Change::PutTenant(v1::TenantRecord {
             name: object.name().into(),
@@ -218,11 +215,6 @@ fn with_usage(tenant: &v1::TenantRecord, usage: Option<&TenantUsage>) -> Value {
         if let Some((reason, message)) = usage.warnings().first() {
             object["status"]["reason"] = format!("{reason}: {message}").into();
         }
-    } else if !object["spec"]["limits"].is_null() || !object["spec"]["defaultQuota"].is_null() {
-        let level = Feature::TenantQuotas.level();
-        let reason =
-            format!("NotEnforced: an older version saved these limits, and they need cluster level {level}");
-        object["status"] = json!({"ready": false, "reason": reason});
     }
     object
 }

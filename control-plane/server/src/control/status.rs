@@ -36,7 +36,11 @@ pub(super) fn answer(
         );
         causes.push(Cause::Lease.problem(format!("lease {id}"), message));
     }
-    causes.extend(shards::problems(view, census));
+    match crate::error::require_serving(view.state) {
+        Ok(()) => causes.extend(shards::problems(view, census)),
+        // No replica is open, and the other problems follow from that.
+        Err(refusal) => causes.insert(0, Cause::Control.outage("cluster level", refusal.message)),
+    }
     let lost = view.state.lost_links();
     causes.extend(lost.map(|(table, message)| Cause::Link.problem(format!("table {table}"), message)));
     // The sort is stable, and no outage is cut off.

@@ -30,6 +30,9 @@ impl Control {
         }
         for _ in 0..ATTEMPTS_MAX {
             let state = self.0.meta.state();
+            if request.action() != StoreAction::StoreRemove {
+                crate::error::require_serving(&state)?;
+            }
             let Some(known) = state.store(id) else { return Err(no_store(id)) };
             let wanted = match request.action() {
                 StoreAction::Unspecified => {
@@ -117,9 +120,14 @@ impl Control {
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
+        if !state.is_serving() {
+            return self
+                .view(state, |view| super::level::judge_loss(view, id))
+                .map(|granted| Ok(Some(granted)));
+        }
         // A person says that it does not run. The gate believes that only of a store that is also silent.
         let asked = self.ask(epoch, replacing(state, id), &[id]).await;
-        // IMPORTANT: by metadata as it is now. Asking takes its time, and below the level any write undoes a decision.
+        // IMPORTANT: by metadata as it is now. Asking takes time, and a change meanwhile can undo a decision.
         Ok(match self.judge(&self.0.meta.state(), &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => Err(denial),

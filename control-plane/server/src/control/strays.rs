@@ -9,8 +9,8 @@ use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_meta::State;
 use undb_meta::rebuild::{FoundTable, found_tables, is_of_unknown_table, refuse_deletion};
-use undb_meta::{Feature, State};
 use undb_proto::v1::{self, ErrorCode, inventory_client::InventoryClient, meta_command::Op};
 use undb_proto::wire_error;
 use undb_runtime::rpc::MESSAGE_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(super) async fn keep(control: Control) {
         let Some(epoch) = control.0.lease.held().filter(|_| state.cluster().incarnation > 1) else {
             continue;
         };
-        let now = (control.unknown_replicas(&state), state.mode() as i32, state.cluster().level);
+        let now = (control.unknown_replicas(&state), state.mode() as i32);
         if now == last && Instant::now() < due {
             continue;
         }
@@ -94,8 +94,6 @@ impl Control {
     }
 
     async fn adopt(&self, epoch: u64, found: FoundTable) -> Result<(), v1::Error> {
-        // A metadata member of an older release does not know the command.
-        self.0.meta.state().require(Feature::AdoptedTables, "adopting a table")?;
         let state = self.0.meta.state();
         if state.has_outranked_route(&found.table) {
             state.check_route_can_return(&found.table)?;

@@ -7,7 +7,7 @@ use undb_meta::plan::first_shards;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{Object, PartitioningType, SplitPolicy, StoreCluster, Table};
-use undb_types::{Feature, hash_split_points, split_point};
+use undb_types::{hash_split_points, split_point};
 
 const SHARDS_PER_TABLE_MAX: usize = 4096;
 
@@ -82,38 +82,6 @@ impl Control {
         Ok(record)
     }
 
-    /// The record of a table after a change that can be made in place.
-    pub(super) fn altered_record(
-        &self,
-        known: &v1::TableRecord,
-        table: &Table,
-    ) -> Result<v1::TableRecord, v1::Error> {
-        let spec = &table.spec;
-        let state = self.0.meta.state();
-        let factor = spec.replication.factor;
-        let shards = state.table_shards(known.table_id);
-        let copies =
-            shards.iter().filter_map(|s| s.shard.as_ref()).map(|s| s.replicas.len()).max().unwrap_or(0);
-        if factor < known.replication && (factor as usize) < copies {
-            let message = format!(
-                "spec.replication.factor: cannot shrink from {copies} to {factor} while processes of an \
-                 older version are running; finish the upgrade first"
-            );
-            return Err(wire_error(ErrorCode::NotSupported, message));
-        }
-        // The copies would never be made, and until they are no store of the table could restart.
-        let there = self.view(&state, |view| view.stores_of(&known.store_cluster).count());
-        if factor > known.replication && factor as usize > there {
-            let message = format!(
-                "spec.replication.factor: {factor} replicas need {factor} stores, but StoreCluster `{}` \
-                 has {there}; start more stores first",
-                known.store_cluster
-            );
-            return Err(wire_error(ErrorCode::Conflict, message));
-        }
-        Ok(with_spec(known, table))
-    }
-
     /// Refuses to send a table's shards new options while they may have a role that restored metadata does not know.
     pub(super) fn confirm_options(&self, table_id: u64) -> Result<(), v1::Error> {
         let (is_starting, state) = (self.awaits_stores(), self.0.meta.state());
@@ -121,34 +89,14 @@ impl Control {
         self.view(&state, |view| view.confirm_options(table, is_starting))
             .map_err(|why| again(&format!("table {} cannot be changed yet: {why}", table.name)))
     }
-
-    /// True when replicas have to move, be made or removed, or be told of this Table.
-    pub(super) fn reaches_replicas(&self, known: &v1::TableRecord, table: &Table) -> bool {
-        // While older builds take part, a higher factor is reached by repair, as they do it.
-        let may_move = self.0.meta.state().allows(Feature::Motion);
-        let wanted = with_spec(known, table);
-        table.spec.store_cluster != known.store_cluster
-            || wanted.options != known.options
-            || may_move && wanted.replication != known.replication
-    }
 }
 
-/// Refuses fields that an older control process could not read, or would ignore.
-pub(super) fn require_features(state: &State, table: &Table) -> Result<(), v1::Error> {
-    let spec = &table.spec;
-    if spec.quota.as_ref().is_some_and(|q| q.soft_bytes.is_some() || q.bytes_per_second.is_some()) {
-        state.require(Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
-    }
-    if spec.changes.is_some() {
-        state.require(Feature::Changes, "spec.changes")?;
-    }
-    if spec.split_policy.is_some() {
-        state.require(Feature::SplitHolds, "spec.splitPolicy")?;
-    }
-    if spec.literal_keys.is_some() {
-        state.require(Feature::LiteralKeys, "spec.literalKeys")?;
-    }
-    Ok(())
+/// Returns true if replicas must be moved, created or removed, or be told of this Table.
+pub(super) fn reaches_replicas(known: &v1::TableRecord, table: &Table) -> bool {
+    let wanted = with_spec(known, table);
+    table.spec.store_cluster != known.store_cluster
+        || wanted.options != known.options
+        || wanted.replication != known.replication
 }
 
 /// Refuses a spec that contradicts the naming of an existing table. The record decides, because the stored spec lacks the field

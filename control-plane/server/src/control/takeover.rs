@@ -14,7 +14,6 @@ use super::duty::{cannot_call, heard_stores};
 use super::shared::Control;
 use std::collections::HashMap;
 use std::time::Duration;
-use undb_meta::Feature;
 use undb_proto::v1;
 
 /// A store that has not called for this long has reached the holder. It covers the timeouts of several calls.
@@ -77,7 +76,7 @@ impl Control {
 
     /// Returns the epoch of the lease that this process should take over now.
     pub(super) fn takeover_due(&self) -> Option<u64> {
-        let state = Some(self.0.meta.state()).filter(|state| state.allows(Feature::LeaseTakeover))?;
+        let state = Some(self.0.meta.state()).filter(|state| state.is_serving())?;
         let stores = state.stores().filter(super::duty::is_expected).count();
         let epoch =
             self.0.redirects.lock().due(stores, self.0.tuning.disconnected_ms, self.monotonic_ms())?;

@@ -8,12 +8,11 @@ use tonic::Request;
 use undb_access::ADMINISTRATOR;
 use undb_proto::v1::{self, meta_command::Op};
 use undb_runtime::listen::Peer;
-use undb_types::Feature;
 
 #[tonic::async_trait]
 impl Sink for MetaService {
     fn is_open(&self) -> bool {
-        !self.leader_address().is_empty() && self.machine().read(|state| state.allows(Feature::Access))
+        !self.leader_address().is_empty() && self.machine().read(undb_meta::State::is_serving)
     }
 
     async fn note(&self, op: Op) -> Result<(), String> {

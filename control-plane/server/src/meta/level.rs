@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_raft::GroupStatus;
-use undb_types::LEVEL;
+use undb_types::{LEVEL, MIN_SERVING_LEVEL};
 
 /// Watchers look for a new leader twice a second, and leave one that is silent after 6 s.
 const WATCHERS_COME_WITHIN: Duration = Duration::from_secs(8);
@@ -86,11 +86,16 @@ impl MetaService {
         let answers = self.0.peers.ask(addresses, SOON).await;
         let levels = others().map(|(id, _)| *id).zip(answers.iter().map(|a| a.as_ref().map(|a| a.level)));
         let levels = levels.chain([(status.replica, Some(LEVEL))]);
+        let (is_blank, coming) =
+            self.machine().read(|state| (state.is_blank(), state.cluster().level_coming));
+        let begins_serving = op.level <= MIN_SERVING_LEVEL;
+        // A majority of the members is enough for a new cluster to begin serving.
+        let levels = levels.filter(|(_, has)| has.is_some() || !(is_blank && begins_serving));
         let mut holders: Vec<String> =
             levels.filter_map(|(id, has)| member_holds(id, has, op.level)).collect();
         holders.extend(self.0.watchers.below(op.level));
-        // Of a cluster that begins there is nothing to take back, and after the first step there is no way back.
-        let can_go_back = self.machine().read(|s| !s.is_blank() && s.cluster().level_coming < op.level);
+        // Nothing can be rolled back in a new cluster, after a full stop, or after the first step.
+        let can_go_back = !is_blank && !begins_serving && coming < op.level;
         if can_go_back && self.0.watchers.note_leading(status.term) < WATCHERS_COME_WITHIN {
             holders.push(
                 "metadata has a new leader, and some processes may not have connected to it yet".into(),

@@ -38,6 +38,8 @@ struct Inner {
     applied: Option<LogId>,
     membership: Bytes,
     ring: Ring,
+    /// An upgrade has raised the format version since the last image. Only an image keeps older builds out of this directory.
+    has_new_format: bool,
 }
 
 /// What a watcher gets next.
@@ -111,10 +113,11 @@ impl MetaMachine {
         }
     }
 
-    /// The last entry applied, when the image lies `every` entries behind it.
+    /// The last entry applied, if the image is `every` entries behind it or has an older format.
     pub fn due_for_image(&self, every: u64) -> Option<LogId> {
-        let applied = self.inner.lock().applied?;
-        (applied.index >= self.image_index.load(Ordering::Relaxed) + every).then_some(applied)
+        let inner = self.inner.lock();
+        let every = if inner.has_new_format { 1 } else { every };
+        inner.applied.filter(|applied| applied.index >= self.image_index.load(Ordering::Relaxed) + every)
     }
 
     fn write_image(&self, file: &v1::MetaImageFile) -> io::Result<()> {
@@ -130,14 +133,20 @@ impl Inner {
     /// Before the first entry.
     fn first(state: State, ring_len_max: usize) -> Self {
         let ring = Ring::new(state.revision(), ring_len_max);
-        Self { state, applied: None, membership: Bytes::new(), ring }
+        Self { state, applied: None, membership: Bytes::new(), ring, has_new_format: false }
     }
 
     fn of(file: v1::MetaImageFile, ring_len_max: usize) -> Result<Self, String> {
         let state = State::from_image(file.image.unwrap_or_default()).map_err(|e| e.to_string())?;
         let id = LogId { term: file.term, leader: file.leader, index: file.index };
         let ring = Ring::new(state.revision(), ring_len_max);
-        Ok(Self { applied: (file.term > 0).then_some(id), membership: file.membership, state, ring })
+        Ok(Self {
+            applied: (file.term > 0).then_some(id),
+            membership: file.membership,
+            state,
+            ring,
+            has_new_format: false,
+        })
     }
 
     /// Still without its image.
@@ -170,11 +179,13 @@ impl Inner {
     }
 
     fn command(&mut self, bytes: &[u8]) -> v1::ProposeResponse {
+        let format_version = self.state.format_version();
         let applied = match v1::MetaCommand::decode(bytes) {
             Ok(command) => self.state.apply(command).map_err(v1::Error::from),
             // No panic: the entry is committed, so it would end every member, and again at every start.
             Err(error) => Err(wire_error(v1::ErrorCode::InvalidArgument, error.to_string())),
         };
+        self.has_new_format |= self.state.format_version() > format_version && !self.state.is_blank();
         let now_ms = self.state.now_ms();
         match applied {
             Ok(applied) => {
@@ -222,7 +233,8 @@ impl Machine for MetaMachine {
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
         // Commands go on while the image is made.
         let (file, state) = {
-            let inner = self.inner.lock();
+            let mut inner = self.inner.lock();
+            inner.has_new_format = false;
             (inner.file(), inner.state.clone())
         };
         self.write_image(&v1::MetaImageFile { image: Some(state.image()), ..file.clone() })?;

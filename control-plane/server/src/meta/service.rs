@@ -178,13 +178,6 @@ impl MetaService {
         if let Some(error) = self.refuse_false_start(&group, command.op.as_ref()).await? {
             return Ok(v1::ProposeResponse { error: Some(error), ..Default::default() });
         }
-        let lacks = command.op.as_ref().and_then(|op| self.0.around.lock().who_lacks(op, &status));
-        if let Some(id) = lacks {
-            let message =
-                format!("metadata member {id} may not support this operation yet; upgrade all members first");
-            let error = Some(wire_error(ErrorCode::NotSupported, message));
-            return Ok(v1::ProposeResponse { error, ..Default::default() });
-        }
         self.0.watchers.note_leading(status.term);
         if let Some(v1::meta_command::Op::RaiseLevel(raise)) = &command.op
             && let Some(error) = self.refuse_raise(raise, &status).await

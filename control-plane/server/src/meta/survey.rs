@@ -3,7 +3,7 @@
 use super::level::member_holds;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use undb_proto::v1::{self, meta_command::Op};
+use undb_proto::v1;
 use undb_raft::{GroupStatus, Member};
 
 /// How often each member asks.
@@ -20,8 +20,6 @@ pub(super) struct Around {
     pub way_back: String,
     /// Members whose processes are in no group, so each needs to be replaced.
     pub lost: BTreeSet<u64>,
-    /// Whether members know every operation. Who does not answer keeps what it has shown.
-    current: BTreeMap<u64, bool>,
     /// Members that are of an older build, or may be, for a person.
     pub level_holders: Vec<String>,
 }
@@ -29,13 +27,7 @@ pub(super) struct Around {
 impl Default for Around {
     fn default() -> Self {
         let way_back = super::NO_MAJORITY.into();
-        Self {
-            lone_rounds: 0,
-            way_back,
-            lost: BTreeSet::new(),
-            current: BTreeMap::new(),
-            level_holders: Vec::new(),
-        }
+        Self { lone_rounds: 0, way_back, lost: BTreeSet::new(), level_holders: Vec::new() }
     }
 }
 
@@ -45,9 +37,6 @@ impl Around {
         self.way_back = survey.way_back();
         let members = survey.members().map(|(id, _)| *id);
         self.lost = members.filter(|id| survey.is_in_no_group(*id)).collect();
-        // Builds that do not name an incarnation are from before the newest operation. One without a group has none to name.
-        let in_group = survey.answers.iter().filter(|(_, there)| !there.members.is_empty());
-        self.current.extend(in_group.map(|(id, there)| (*id, there.incarnation > 0)));
         let others = survey.members().map(|(id, _)| *id).filter(|id| *id != survey.status.replica);
         let holds =
             |id| member_holds(id, survey.answers.get(&id).map(|there| there.level), undb_types::LEVEL);
@@ -57,26 +46,6 @@ impl Around {
     /// No majority has answered for a while.
     pub fn is_alone(&self) -> bool {
         self.lone_rounds >= LONE_ROUNDS
-    }
-
-    /// A member that may not know an operation.
-    ///
-    /// IMPORTANT: it is not proposed then. Whoever meets it in the log without knowing it can go no further, and of a group
-    /// that is being upgraded, or taken back to an older version, that may be the majority. One that has not answered yet
-    /// holds up nothing once a majority knows it: its machine may be gone for good, and a store may wait.
-    pub fn who_lacks(&self, op: &Op, group: &GroupStatus) -> Option<u64> {
-        let is_newest = match op {
-            Op::NoteSilence(_) => true,
-            Op::RegisterStore(op) => op.store_id > 0,
-            _ => false,
-        };
-        if !is_newest {
-            return None;
-        }
-        let knows = |id: &u64| *id == group.replica || self.current.get(id) == Some(&true);
-        let is_enough = is_majority(group, |id| knows(&id));
-        let lacks = |id: &u64| !knows(id) && (!is_enough || self.current.contains_key(id));
-        group.voters.keys().chain(group.learners.keys()).copied().find(lacks)
     }
 }
 
@@ -306,32 +275,6 @@ mod tests {
         assert_eq!(led_by(0), None);
         let refused = led_by(3).expect("it has one");
         assert!(refused.contains("member 3 leads") && refused.contains("stop member 2 first"), "{refused}");
-    }
-
-    #[test]
-    fn an_operation_that_a_member_may_not_know_is_not_proposed() {
-        let new = |last_index| {
-            let there = answer(102, last_index).unwrap_or_default();
-            Some(v1::MetaStatusResponse { incarnation: 1, ..there })
-        };
-        let newest = Op::NoteSilence(v1::NoteSilence::default());
-        let mut around = Around::default();
-        let mut lacks = |answers: [Option<v1::MetaStatusResponse>; 2], op: &Op| {
-            let [two, three] = answers;
-            let survey = survey(&[(2, two), (3, three)]);
-            around.note(&survey);
-            around.who_lacks(op, &survey.status)
-        };
-        assert_eq!(lacks([new(50), answer(103, 50)], &newest), Some(3), "it is of an older build");
-        assert_eq!(lacks([new(50), answer(103, 50)], &Op::AllocateIds(v1::AllocateIds::default())), None);
-        assert_eq!(lacks([new(50), new(50)], &newest), None);
-        assert_eq!(lacks([new(50), None], &newest), None, "it has shown it, and is away");
-        assert_eq!(lacks([answer(102, 50), None], &newest), Some(2), "it was taken back to an older build");
-        assert_eq!(Around::default().who_lacks(&newest, &survey(&[]).status), Some(2), "nobody has shown it");
-        let mut around = Around::default();
-        around.note(&survey(&[(2, new(50)), (3, None)]));
-        let gone = around.who_lacks(&newest, &survey(&[]).status);
-        assert_eq!(gone, None, "a machine that is gone keeps no store out");
     }
 
     #[test]

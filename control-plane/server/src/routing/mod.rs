@@ -82,7 +82,6 @@ struct Inner {
     encoded: encoded::Encoded,
     door: Arc<Door>,
     guard: Arc<undb_guard::Guard>,
-    concerns: undb_runtime::Concerns,
     tasks: undb_runtime::Tasks,
 }
 
@@ -104,7 +103,6 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
         guard,
         meta,
         config,
-        concerns: shell.concerns.clone(),
         tasks: shell.tasks.clone(),
     }));
     shell

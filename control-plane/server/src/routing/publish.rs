@@ -53,6 +53,8 @@ pub(super) fn key(table: &str) -> u64 {
 impl Published {
     /// The route of a table, or why there is none.
     pub fn find(&self, table: &str) -> Result<Arc<v1::TableRoute>, v1::Error> {
+        // Every client needs a route, so this keeps proxies, links and the planner from serving too.
+        crate::error::require_serving(&self.state)?;
         if let Some(route) = self.kept(table).cloned().or_else(|| self.make(table, None).map(Arc::new)) {
             return Ok(route);
         }
@@ -128,7 +130,9 @@ impl Published {
         (self.state, self.leaders, self.begun, self.stale) = (state, leaders, true, !following);
         let changed = self.state.changed_since(&old.state);
         let is_anew = old.state.cluster().incarnation != self.incarnation || !same_cluster;
-        self.tables_changed += u64::from(is_anew || !changed.tables.is_empty() || old.stale != self.stale);
+        let has_new_level = old.state.is_serving() != self.state.is_serving();
+        self.tables_changed +=
+            u64::from(is_anew || has_new_level || !changed.tables.is_empty() || old.stale != self.stale);
         let keys = if is_anew { old.routes.keys().copied().collect() } else { self.keys_of(&changed, &old) };
         self.groups = self.state.router_groups().clone();
         let mut is_other =

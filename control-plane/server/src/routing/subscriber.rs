@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use undb_proto::v1::{self, ErrorCode, route_update::Update};
 use undb_proto::wire_error;
+use undb_runtime::Clock;
 use undb_runtime::rpc::spliced::Spliced;
-use undb_runtime::{Clock, Concern, RaisedConcern};
 
 type Updates = mpsc::Sender<Result<Spliced, Status>>;
 
@@ -53,8 +53,6 @@ pub(super) struct Subscriber {
     counted: Counted,
     shown: Shown,
     stay: Stay,
-    /// Set if the subscriber is a proxy of an earlier release.
-    outdated: Option<RaisedConcern>,
 }
 
 /// Takes a subscriber and its tables off the counts however it ends.
@@ -107,7 +105,6 @@ impl Subscriber {
             looked_at: None,
             counted,
             shown,
-            outdated: None,
         })
     }
 
@@ -167,7 +164,6 @@ impl Subscriber {
             let _gone = self.send(String::new(), Update::Error(error)).await;
             return false;
         }
-        self.note_outdated_proxy(&request);
         let old = std::mem::take(&mut self.tables);
         self.looked_at = None;
         for wanted in request.tables {
@@ -181,17 +177,6 @@ impl Subscriber {
             self.tables.insert(wanted.table, has);
         }
         true
-    }
-
-    /// Only proxies follow the router groups. A user cannot pose as one, because proxies have a token of the cluster.
-    fn note_outdated_proxy(&mut self, request: &v1::SubscribeRequest) {
-        let is_proxy = request.groups_known.is_some() && self.shown.caller.pass.is_none();
-        if is_proxy && request.level == 0 && self.outdated.is_none() {
-            let from = self.shown.caller.from.map(|from| format!(" at {from}")).unwrap_or_default();
-            let message = format!("a proxy or graph proxy{from} runs an earlier version; upgrade it");
-            let concern = Concern::warning(crate::report::OUTDATED_PROXY, message);
-            self.outdated = Some(self.routing.0.concerns.raise(concern));
-        }
     }
 
     /// Its tables of which there may be news.

@@ -40,7 +40,6 @@ pub(super) use table_scan::TableScan;
 pub use words::{balance_of_shard, balance_of_store, move_reason, size};
 
 use super::{Action, Due, LeaderView, MoveStep, Planner, Subject, View, move_step};
-use crate::Feature;
 use crate::state::{epoch_of, shard_of};
 use pool::Pools;
 use std::cell::RefCell;
@@ -89,8 +88,6 @@ impl<'a> Planner<'a> {
             self.make_way_for_leaders(&mut round, &hemmed_in);
             self.balance_replicas(&mut round);
             self.spread_table_replicas(&mut round, &tables);
-        } else if !self.view.state.allows(Feature::Motion) {
-            self.again_soon();
         }
     }
 
@@ -137,8 +134,7 @@ impl<'a> View<'a> {
         if self.settings.balance_moves_per_store_max == 0 {
             return Some("tuning.balance_moves_per_store_max is 0".into());
         }
-        let refused = self.state.require(Feature::Motion, "that").err();
-        refused.map(|refused| refused.message).or_else(|| self.state.why_not_lively())
+        self.state.why_not_lively()
     }
 
     /// What a move for balance must give way to.

@@ -10,14 +10,6 @@ use std::collections::BTreeMap;
 use undb_meta::State;
 use undb_proto::v1::{self, ClusterEventKind as Kind};
 
-/// Older metadata members would drop the type of an event. Below this level, processes of older releases may also run
-/// without reporting themselves, so silence would prove nothing.
-const EVENTS_LEVEL: u32 = 4;
-
-pub(super) fn is_available(state: &State) -> bool {
-    state.cluster().level >= EVENTS_LEVEL
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The roles that have run and are not retired, as `ROLE` or `ROLE/GROUP`, and whether only the operator has run them.

@@ -65,8 +65,6 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// Metadata takes no more in one command. The rest follows after the next sample.
 const EVENTS_PER_COMMAND_MAX: usize = 64;
 const BACKUP_SCHEDULES_MAX: usize = 500;
-const UNCHECKED_ROLES: &str = "until the upgrade is finalized, the state does not cover backup schedules, proxies, \
-                               graph proxies, planners and link processes; check those yourself";
 
 /// All locks are leaf locks, except that the census may be locked before the roster.
 #[derive(Default)]
@@ -125,9 +123,6 @@ impl Control {
             let processes = roster.responding(now_ms).into_iter().collect();
             let builds = roster.builds(now_ms);
             let mut warnings = Vec::from_iter(metadata_warning(&roster, members.members.len(), now_ms));
-            if !ledger::is_available(&state) {
-                warnings.extend(roster.silence_warnings(now_ms));
-            }
             let (reported_problems, reported_warnings) = concerns::lines(&roster, now_ms);
             others.extend(reported_problems);
             warnings.extend(reported_warnings);
@@ -142,10 +137,11 @@ impl Control {
             status.warnings.extend(warnings.into_iter().chain(backup_warnings));
             v1::StatusResponse { processes, builds, ..status }
         });
-        status.level_holders.splice(..0, self.process_level_holders(&state));
+        status
+            .level_holders
+            .splice(..0, self.process_level_holders(&state, super::level::next_level(&state)));
         status.warnings.extend(self.outdated_process_warnings(&state));
         status.warnings.extend(self.0.health.platform_warnings.lock().clone());
-        status.notes.extend((!ledger::is_available(&state)).then(|| UNCHECKED_ROLES.to_owned()));
         status.notes.extend(super::links::summary(&state));
         self.tell_interception(&state, &mut status);
         if !self.0.asks_for_token && !state.policies().is_empty() {
@@ -154,9 +150,9 @@ impl Control {
         status
     }
 
-    /// Counts the responding processes by role name. Returns `None` while older processes, which do not report, may run.
-    pub(super) fn responding_roles(&self, state: &State) -> Option<std::collections::BTreeMap<String, u32>> {
-        ledger::is_available(state).then(|| self.0.health.roster.lock().responding(self.monotonic_ms()))
+    /// Counts the responding processes by role name.
+    pub(super) fn responding_roles(&self) -> std::collections::BTreeMap<String, u32> {
+        self.0.health.roster.lock().responding(self.monotonic_ms())
     }
 
     /// Returns `None` for the kinds that are not about health.
@@ -206,10 +202,6 @@ impl Control {
         dry_run: bool,
     ) -> Result<&'static str, v1::Error> {
         let (state, name, now_ms) = (self.0.meta.state(), &object.metadata.name, self.0.clock.now_ms());
-        if !ledger::is_available(&state) {
-            let message = "backup reports need a finished upgrade; `undb status` lists what holds it back";
-            return Err(wire_error(ErrorCode::NotSupported, message));
-        }
         let ledger = self.0.health.ledger(&state);
         let known = ledger.backups.get(name);
         let report = object.applied_to(known, now_ms);
@@ -280,7 +272,7 @@ impl Control {
     fn new_events(&self, blocked: &mut BTreeSet<String>) -> Vec<v1::AuditEntry> {
         let (state, health, now_ms) = (self.0.meta.state(), &self.0.health, self.monotonic_ms());
         health.roster.lock().listen(now_ms);
-        if !ledger::is_available(&state) {
+        if !state.is_serving() {
             return Vec::new();
         }
         let (ledger, running) = (health.ledger(&state), health.roster.lock().roles_to_remember(now_ms));

@@ -1,49 +1,24 @@
 //! Finds outdated processes of the roles that metadata does not see: proxies, graph proxies, planners and link processes.
-//!
-//! Processes below level 4 send no reports. Routers recognize such proxies by their subscriptions, and cluster control
-//! recognizes such link processes by their calls.
 
 use super::problem::Cause;
 use super::roster::{Reported, Roster};
 use super::{Control, is_needed};
-use crate::report::OUTDATED_PROXY;
 use std::collections::BTreeMap;
 use undb_meta::State;
-use undb_types::LEVEL;
 
 const ROLES: [Cause; 4] = [Cause::Proxy, Cause::Graph, Cause::Planner, Cause::Link];
 const NAMED_MAX: usize = 10;
-/// A client pauses for up to 5 s between subscriptions, and looks for routers for up to 2 s.
-const RESUBSCRIBED_WITHIN_MS: u64 = 7_000;
 
 impl Control {
-    /// Returns a line for each such process that keeps the cluster below the level of this build.
-    pub(in crate::control) fn process_level_holders(&self, state: &State) -> Vec<String> {
-        if state.cluster().level.max(state.cluster().level_coming) >= LEVEL {
+    /// Returns a line for each such process that keeps the cluster below `level`.
+    pub(in crate::control) fn process_level_holders(&self, state: &State, level: u32) -> Vec<String> {
+        if state.cluster().level.max(state.cluster().level_coming) >= level {
             return Vec::new();
         }
         let ledger = self.0.health.ledger(state);
-        let expected = ledger.roles.keys().filter(|name| is_needed(state, name));
-        let reported = holders(&self.0.health.roster.lock(), expected, self.monotonic_ms());
-        // A process at level 4 is found in both ways, and its own report describes it better.
-        if reported.is_empty() { self.unreported_holders() } else { reported }
-    }
-
-    fn unreported_holders(&self) -> Vec<String> {
-        let link = self.0.links.lock().outdated_process().map(|endpoint| {
-            format!("the link process at {} runs an earlier version; upgrade it", endpoint.escape_debug())
-        });
-        let (roster, now_ms) = (self.0.health.roster.lock(), self.monotonic_ms());
-        let responding = roster.all().filter(|process| process.responds(now_ms));
-        let concerns = responding.flat_map(|process| &process.report.concerns);
-        let proxies = concerns.filter(|concern| concern.kind == OUTDATED_PROXY).take(NAMED_MAX);
-        proxies.map(|concern| concern.message.clone()).chain(link).collect()
-    }
-
-    /// Returns true if a router has started so recently that its proxies may not have subscribed again.
-    pub(in crate::control) fn has_new_router(&self) -> bool {
-        let (roster, now_ms) = (self.0.health.roster.lock(), self.monotonic_ms());
-        roster.of(Cause::Router).any(|it| it.responds(now_ms) && it.report.uptime_ms < RESUBSCRIBED_WITHIN_MS)
+        // After a full stop, no role is waited for, because its processes may themselves wait until the cluster serves.
+        let expected = ledger.roles.keys().filter(|name| state.is_serving() && is_needed(state, name));
+        holders(&self.0.health.roster.lock(), expected, level, self.monotonic_ms())
     }
 
     /// Returns a warning for each such process that was started with a build below the cluster's level.
@@ -60,7 +35,12 @@ impl Control {
 }
 
 /// An `expected` role of which no process reports holds the level too, because its reports may only be failing to arrive.
-fn holders<'a>(roster: &Roster, expected: impl Iterator<Item = &'a String>, now_ms: u64) -> Vec<String> {
+fn holders<'a>(
+    roster: &Roster,
+    expected: impl Iterator<Item = &'a String>,
+    level: u32,
+    now_ms: u64,
+) -> Vec<String> {
     let responding: BTreeMap<String, u32> = roster.responding(now_ms);
     let is_of_roles = |name: &str| {
         name.split('/').next().and_then(Cause::of_role).is_some_and(|role| ROLES.contains(&role))
@@ -69,7 +49,7 @@ fn holders<'a>(roster: &Roster, expected: impl Iterator<Item = &'a String>, now_
     let unknown = silent.map(|name| {
         format!("no {name} process reports its level; start one, or run `undb status retire {name}`")
     });
-    below(roster, LEVEL, now_ms).into_iter().chain(unknown).collect()
+    below(roster, level, now_ms).into_iter().chain(unknown).collect()
 }
 
 fn below(roster: &Roster, level: u32, now_ms: u64) -> Vec<String> {
@@ -90,6 +70,7 @@ mod tests {
     use super::super::roster::SILENT_AFTER_MS;
     use super::*;
     use undb_proto::v1;
+    use undb_types::LEVEL;
 
     #[test]
     fn an_old_or_unheard_role_holds_the_level_until_it_is_replaced() {
@@ -99,7 +80,7 @@ mod tests {
             roster
                 .add(v1::ProcessReport { role, address, host, level, ..Default::default() }, now_ms)
                 .expect("a role");
-            holders(&roster, expected.iter(), now_ms)
+            holders(&roster, expected.iter(), LEVEL, now_ms)
         };
         let unheard = "no link process reports its level; start one, or run `undb status retire link`";
         assert_eq!(report("proxy", "a:1", LEVEL, 0), [unheard]);

@@ -4,7 +4,7 @@
 
 use super::problem::{Cause, span};
 use crate::report::{CONCERN_CHARS_MAX, CONCERNS_MAX};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use undb_meta::DEFAULT_NAME;
 use undb_proto::v1::{self, ErrorCode, ProbeStep};
 use undb_proto::wire_error;
@@ -154,18 +154,6 @@ impl Roster {
         roles
     }
 
-    /// Returns a warning for each role that has stopped reporting. It is for clusters that may still be rolled back.
-    pub(super) fn silence_warnings(&self, now_ms: u64) -> Vec<String> {
-        let responding = self.responding(now_ms);
-        let known: BTreeSet<String> = self.of_remembered_roles().map(Reported::role_name).collect();
-        let silent = known.into_iter().filter(|name| !responding.contains_key(name));
-        silent
-            .map(|name| {
-                format!("no {name} process reports any more; the role is down, unless it was rolled back")
-            })
-            .collect()
-    }
-
     /// Returns the problems of the `expected` roles and of new clients. `has_silent_stores` explains a failure to reach one.
     pub(super) fn problems(
         &self,
@@ -292,8 +280,6 @@ mod tests {
         assert!(run(&mut roster, 30..60, &[router.clone(), access.clone(), report("proxy", 4)]).is_empty());
         let of_group = v1::ProcessReport { group: "shop".into(), ..report("proxy", 5) };
         assert_eq!(run(&mut roster, 60..76, &[router.clone(), access, of_group]), ["proxy: role proxy"]);
-        let warnings = roster.silence_warnings(75_000);
-        assert!(matches!(&warnings[..], [only] if only.starts_with("no proxy process")), "{warnings:?}");
         assert_eq!(run(&mut roster, 76..92, &[router]), ["access: role access"]);
     }
 

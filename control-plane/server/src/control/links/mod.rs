@@ -9,7 +9,7 @@ use super::table_spec::parse_stored;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_meta::{Feature, State};
+use undb_meta::State;
 use undb_proto::v1::change_link_request::Change;
 use undb_proto::v1::{self, ErrorCode, LinkRecord, LinkStage, TableState, meta_command::Op};
 use undb_proto::wire_error;
@@ -30,19 +30,11 @@ pub(super) struct LinkReports {
     endpoint: Option<(Instant, String)>,
     /// When each link process last called, by its id.
     processes: HashMap<u64, Instant>,
-    /// When a link process of an earlier release last called, and its endpoint.
-    outdated: Option<(Instant, String)>,
     /// When a copy last began or received records.
     copies_advanced_at: Option<Instant>,
 }
 
 impl LinkReports {
-    /// Returns the endpoint of a running link process of an earlier release.
-    pub(super) fn outdated_process(&self) -> Option<&str> {
-        let (at, endpoint) = self.outdated.as_ref()?;
-        (at.elapsed() < REPORT_LIFETIME).then_some(endpoint)
-    }
-
     fn add(&mut self, report: v1::LinkReport) {
         if copied_records(&report)
             .is_some_and(|now| self.of(report.table_id).and_then(copied_records) != Some(now))
@@ -96,7 +88,6 @@ impl Control {
         warnings: &mut Vec<String>,
     ) -> Result<&'static str, v1::Error> {
         let (state, spec) = (self.0.meta.state(), &object.spec);
-        state.require(Feature::Changes, "a TableLink")?;
         let missing =
             || wire_error(ErrorCode::TableNotFound, format!("spec.table: there is no table {}", spec.table));
         let table = state.live_table(&spec.table).ok_or_else(missing)?;
@@ -183,19 +174,8 @@ impl Control {
     ) -> Result<v1::ChangeLinkResponse, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let state = self.0.meta.state();
-        // A metadata member of an older version could not read the command.
-        state.require(Feature::Changes, "a TableLink")?;
         if matches!(request.change, Some(Change::Put(_))) {
             return Err(wire_error(ErrorCode::InvalidArgument, "a link's spec is changed with Apply"));
-        }
-        if let Some(
-            Change::RecoveredMs(_)
-            | Change::Rejoin(_)
-            | Change::RefusedTerm(_)
-            | Change::Open(v1::OpenLink { starts_data_term: true, .. }),
-        ) = request.change
-        {
-            state.require(Feature::LinkMarks, "this change of a link")?;
         }
         let before = state.table(request.table_id).and_then(|table| table.link.clone());
         let table = self.propose_link(epoch, request).await?;
@@ -214,16 +194,10 @@ impl Control {
         let tables: std::collections::HashSet<u64> = shards.into_iter().filter_map(table_of).collect();
         let affected: Vec<_> = linked(&state).filter(|(table, _)| tables.contains(&table.table_id)).collect();
         for (table, link) in affected {
-            let change = match link.stage() {
-                LinkStage::Pending | LinkStage::Removed => continue,
-                _ if state.allows(Feature::LinkMarks) => {
-                    Change::RecoveredMs(undb_runtime::Clock::real().now_ms())
-                }
-                // The other sites notice a recovery of the primary, because their cursors expire.
-                _ if link.opened_term == link.term => continue,
-                // Without marks, only a repair can find what is missing.
-                _ => Change::Enter(LinkStage::Repairing.into()),
-            };
+            if matches!(link.stage(), LinkStage::Pending | LinkStage::Removed) {
+                continue;
+            }
+            let change = Change::RecoveredMs(undb_runtime::Clock::real().now_ms());
             let request =
                 v1::ChangeLinkRequest { table_id: table.table_id, fence: link.fence, change: Some(change) };
             self.propose_link(epoch, request).await?;
@@ -261,9 +235,6 @@ impl Control {
                 reports.processes.insert(request.process, began);
             }
             if !request.endpoint.is_empty() {
-                if request.level == 0 {
-                    reports.outdated = Some((began, request.endpoint.clone()));
-                }
                 reports.endpoint = Some((began, request.endpoint));
             }
         }
@@ -296,7 +267,7 @@ impl Control {
                 .map(table)
                 .collect(),
             processes: reports.processes.keys().copied().collect(),
-            has_marks: state.allows(Feature::LinkMarks),
+            has_marks: true,
         })
     }
 }

@@ -12,8 +12,6 @@ impl Control {
     /// Returns false if the change had already been made.
     pub(super) async fn record_plan_change(&self, request: v1::ChangePlanRequest) -> Result<bool, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
-        // A metadata member of an older version could not read the command.
-        self.0.meta.state().require(undb_meta::Feature::Plans, "a capacity plan")?;
         if let Some(Change::Propose(proposal)) = &request.change {
             validate(&request.name, &proposal.proposal_json)
                 .map_err(|problem| wire_error(ErrorCode::InvalidArgument, problem))?;

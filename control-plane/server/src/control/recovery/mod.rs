@@ -143,9 +143,6 @@ impl Control {
             v1::ForceReplicaRequest { authority: Some(authority(self, epoch, store_id)), ..request };
         let mut answer = match tokio::time::timeout(limit, client.force_replica(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                return Err(unavailable("its version does not support forced recovery, so upgrade it"));
-            }
             Ok(Err(status)) => return Err(unavailable(status.message())),
             Err(_) => return Err(unavailable("the call timed out")),
         };

@@ -5,7 +5,7 @@ use super::super::quotas::enforced;
 use super::splits::BlockedSplits;
 use serde_json::{Value, json};
 use undb_meta::plan::View;
-use undb_meta::{Feature, splits};
+use undb_meta::splits;
 use undb_proto::v1;
 use undb_spec::QuotaSpec;
 use undb_types::{Partitioning, decode_key};
@@ -66,11 +66,8 @@ impl Usage {
     }
 
     /// A word, and a sentence unless all is well.
-    fn standing(&self, view: &View<'_>, quota: &QuotaSpec) -> (&'static str, String) {
+    fn standing(&self, quota: &QuotaSpec) -> (&'static str, String) {
         let reached = |bound: Option<undb_spec::ByteSize>| bound.filter(|bound| self.live_bytes >= bound.0);
-        if !view.state.allows(Feature::Motion) {
-            return ("NotEnforced", Feature::Motion.refusal("a quota", view.state.cluster().level));
-        }
         if let Some(bound) = reached(quota.bytes) {
             let next = "only deletes are accepted; remove records, or raise spec.quota.bytes";
             return ("Full", format!("it has reached its quota of {bound}: {next}"));
@@ -94,11 +91,8 @@ impl Usage {
 
     /// What a table's owner should know. The cluster is fine all the same.
     pub fn notes(&self, view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-        let standing = view
-            .state
-            .quota_of(table)
-            .map(|quota| self.standing(view, &quota).1)
-            .filter(|words| !words.is_empty());
+        let standing =
+            view.state.quota_of(table).map(|quota| self.standing(&quota).1).filter(|words| !words.is_empty());
         let hot = self.hot_keys.iter().map(|(_, words)| format!("the hot key {words}"));
         let splits = BlockedSplits::of(table, self.overdue_shards).filter(|splits| splits.needs_attention);
         standing
@@ -174,7 +168,7 @@ pub(in crate::control) fn describe(view: &View<'_>, table: &v1::TableRecord, sta
         "bytesPerSecond": usage.bytes_per_s, "refusedPerSecond": usage.refused_per_s,
     });
     if let Some(quota) = view.state.quota_of(table) {
-        let (state, message) = usage.standing(view, &quota);
+        let (state, message) = usage.standing(&quota);
         status["quota"] = json!({"state": state, "message": message, "effective": quota});
     }
     if let Some(BlockedSplits { state, message, .. }) = BlockedSplits::of(table, usage.overdue_shards) {

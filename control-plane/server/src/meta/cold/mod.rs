@@ -23,8 +23,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_meta::State;
 use undb_meta::cold::{self, Head};
-use undb_meta::{Feature, State};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_runtime::Backoff;
@@ -255,8 +255,8 @@ impl MetaService {
 
     /// Says what the backup waits for.
     async fn name_history(&self, state: &State) -> String {
-        if let Err(reject) = state.require(Feature::Recovery, "a cold backup") {
-            return reject.to_string();
+        if !state.is_serving() {
+            return "it starts when the cluster's level has risen; see `undb status`".into();
         }
         let op = Some(Op::NameHistory(v1::NameHistory { history: rand::random_range(1..1 << 62) }));
         let _only_by_the_leader = self.propose(v1::MetaCommand { op, ..Default::default() }).await;
@@ -296,8 +296,7 @@ impl MetaService {
 
 fn compare(kept: Option<&Kept>, state: &State) -> v1::VerifyColdBackupResponse {
     let Some(Kept { head, rows, .. }) = kept else {
-        let why = state.require(Feature::Recovery, "a cold backup").err().map(|reject| format!(": {reject}"));
-        let differences = vec![format!("it holds no backup{}", why.unwrap_or_default())];
+        let differences = vec!["it holds no backup".to_owned()];
         return v1::VerifyColdBackupResponse { differences, ..Default::default() };
     };
     let mut answer = v1::VerifyColdBackupResponse {

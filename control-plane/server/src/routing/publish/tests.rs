@@ -33,7 +33,12 @@ fn publisher() -> (Publisher, Arc<State>) {
         }),
         ..Default::default()
     };
-    let cluster = Some(v1::ClusterRecord { cluster_id: "c".into(), incarnation: 1, ..Default::default() });
+    let cluster = Some(v1::ClusterRecord {
+        cluster_id: "c".into(),
+        incarnation: 1,
+        level: undb_types::LEVEL,
+        ..Default::default()
+    });
     let (tables, shards) = ((1..=3).map(table).collect(), (1..=3).map(shard).collect());
     let image = v1::MetaImage { format_version: 1, cluster, tables, shards, ..Default::default() };
     let (state, mut now) = (Arc::new(State::from_image(image).expect("whole")), Published::default());
