@@ -159,9 +159,10 @@ struct WireVoteRequest {
     vote: Option<WireVote>,
     #[prost(message, optional, tag = "2")]
     last: Option<WireLogId>,
+    /// Set with `transfer_from`, as version 1 of the encoding has it. No receiver reads it.
     #[prost(bool, tag = "3")]
     transfer: bool,
-    /// The leader that transferred its leadership. Older releases neither send nor read it.
+    /// The leader that transferred its leadership.
     #[prost(message, optional, tag = "4")]
     transfer_from: Option<WireVote>,
 }
@@ -457,17 +458,12 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<Kinds>) -> Bytes {
     })
 }
 
-/// `own` is the receiver's vote. An older release marks a leadership transfer without naming the leader, who is always of the
-/// term before the candidate's.
-pub(crate) fn decode_vote_request(bytes: Bytes, own: Vote) -> Result<VoteRequest<Kinds>, CodecError> {
+pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<Kinds>, CodecError> {
     const WHAT: &str = "vote request";
     let wire: WireVoteRequest = unseal(WHAT, bytes)?;
     let mut request = VoteRequest::<Kinds>::new(vote_in(WHAT, wire.vote)?, wire.last.map(log_id_in));
-    let is_next_term = own.leader_id().term.checked_add(1) == Some(request.vote.leader_id().term);
-    request.leadership_transfer_from = match wire.transfer_from {
-        Some(from) => Some(vote_in(WHAT, Some(from))?),
-        None => (wire.transfer && is_next_term).then_some(own),
-    };
+    request.leadership_transfer_from =
+        wire.transfer_from.map(|from| vote_in(WHAT, Some(from))).transpose()?;
     Ok(request)
 }
 

@@ -46,7 +46,6 @@ async fn stage(cluster: &Cluster, i: usize, load_id: u64, number: u32, part: Byt
 
 async fn stage_everywhere(cluster: &Cluster, load_id: u64) {
     for (number, i) in (0..PARTS).flat_map(|number| (0..3).map(move |i| (number, i))) {
-        // A store that has just started has not heard the level yet.
         while let Err(code) = stage(cluster, i, load_id, number, part(number)).await {
             assert!(matches!(code, ErrorCode::Unavailable | ErrorCode::ServerBusy), "{code:?}");
             cluster.control.next_heartbeat().await;

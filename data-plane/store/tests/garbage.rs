@@ -98,16 +98,6 @@ async fn write_hot_and_cold(cluster: &Cluster, is_enough: impl Fn(u8) -> bool) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_cold_segment_is_written_while_older_builds_may_come_back() {
-    let cluster = Cluster::start_at_level(1, eager_to_part, 1).await;
-    let is_parted = || has_cold(&cluster.nodes[0].dir);
-    assert_eq!(write_hot_and_cold(&cluster, |rounds| rounds == u8::MAX || is_parted()).await, u8::MAX);
-    cluster.control.state.lock().held_level = None;
-    cluster.control.next_heartbeat().await;
-    write_hot_and_cold(&cluster, |_| is_parted()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_and_followers_write_cold_values_apart_and_have_them_after_a_power_failure() {
     let mut cluster = Cluster::start_tuned(3, eager_to_part).await;
     let is_enough = |rounds| rounds >= 20 && cluster.nodes.iter().all(|node| has_cold(&node.dir));

@@ -91,19 +91,15 @@ async fn heartbeats_name_no_sleeping_replica_and_control_learns_all_the_same_wha
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_control_that_has_forgotten_or_is_of_an_older_build_is_told_of_every_replica() {
+async fn a_control_that_has_forgotten_is_told_of_every_replica() {
     let cluster = asleep().await;
     let (store, count) = (cluster.nodes[0].store_id, SHARDS.count() + 1);
-    for is_older in [false, true] {
-        cluster.control.state.lock().is_older = is_older;
-        cluster.control.forget(store);
-        for _ in 0..10 {
-            let told = cluster
-                .control
-                .wait("a heartbeat", |state| Some(state.heartbeats.get(&store)?.replicas.len()));
-            assert_eq!(told.await, count);
-            cluster.control.next_heartbeat().await;
-        }
+    cluster.control.forget(store);
+    for _ in 0..10 {
+        let told =
+            cluster.control.wait("a heartbeat", |state| Some(state.heartbeats.get(&store)?.replicas.len()));
+        assert_eq!(told.await, count);
+        cluster.control.next_heartbeat().await;
     }
 }
 

@@ -237,30 +237,19 @@ async fn a_full_participant_refuses_the_whole_transaction_but_finishes_what_it_h
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_its_level_a_commit_is_not_supported() {
-    let cluster = Cluster::start_at_level(1, |_| {}, 3).await;
-    cluster.leader().await;
-    let commit = Commit::new(&cluster, vec![writes(&cluster.shard, vec![add("a", 1)])]);
-    assert_eq!(commit.outcome().await, Err(ErrorCode::NotSupported));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_filter_is_refused_in_a_commit_below_its_level_and_everywhere_if_its_offset_is_too_large() {
-    let cluster = Cluster::start_at_level(1, |_| {}, 4).await;
+async fn a_filter_is_refused_everywhere_if_its_offset_is_too_large() {
+    let cluster = Cluster::start(1).await;
     cluster.leader().await;
     let filter = |offset| Some(v1::KeyPrefixes { offset, prefixes: vec!["a".into()] });
-    for (offset, code) in [(255, ErrorCode::NotSupported), (256, ErrorCode::InvalidArgument)] {
-        let check = v1::Check { start: at("b"), filter: filter(offset), ..Default::default() };
-        let commit = Commit::new(&cluster, vec![part(&cluster.shard, vec![check], vec![add("a", 1)])]);
-        assert_eq!(commit.outcome().await, Err(code), "{offset}");
-    }
+    let check = v1::Check { start: at("b"), filter: filter(256), ..Default::default() };
+    let commit = Commit::new(&cluster, vec![part(&cluster.shard, vec![check], vec![add("a", 1)])]);
+    assert_eq!(commit.outcome().await, Err(ErrorCode::InvalidArgument));
     let scan = |offset| v1::ScanRequest {
         range: cluster.shard.range.clone(),
         wants_check: true,
         check_filter: filter(offset),
         ..Default::default()
     };
-    assert_eq!(cluster.caller().scan(scan(255)).await.check.expect("a check").filter, None);
     let turn = v1::TurnRequest { id: 1, filter: filter(256), ..Default::default() };
     for op in [Op::Scan(scan(256)), Op::Turn(turn)] {
         let error = cluster.caller().call(op, None).await.expect_err("it is refused");

@@ -189,7 +189,7 @@ pub struct Commit {
     pub receipt: u64,
 }
 
-/// A command of the transaction protocol. All of them need `Feature::Transactions`.
+/// A command of the transaction protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionCommand {
     /// See [`Prepare`].

@@ -83,8 +83,11 @@ fn requests_decode_to_what_was_encoded() {
         (got.vote, got.prev_log_id, got.leader_commit)
     );
     assert_eq!(sent.entries, got.entries);
-    let vote = VoteRequest::new(Vote::new(4, 3), None);
-    assert_eq!(decode_vote_request(encode_vote_request(&vote), Vote::new(3, 2)).expect("decodes"), vote);
+    let mut vote = VoteRequest::new(Vote::new(4, 3), None);
+    for from in [None, Some(Vote::new_committed(3, 2))] {
+        vote.leadership_transfer_from = from;
+        assert_eq!(decode_vote_request(encode_vote_request(&vote)).expect("decodes"), vote);
+    }
     let transfer = TransferLeaderRequest::new(Vote::new_committed(3, 2), 40, Some(id(3, 2, 9)));
     assert_eq!(decode_transfer(encode_transfer(&transfer)).expect("decodes"), transfer);
     let stored = StoredMembership::new(Some(id(3, 2, 9)), joint());
@@ -110,19 +113,6 @@ fn replies_decode_to_what_was_encoded() {
     for reply in [Ok(()), Err(flushed)] {
         assert_eq!(decode_transfer_reply(encode_transfer_reply(&reply)).expect("decodes"), reply);
     }
-}
-
-#[test]
-fn a_leadership_transfer_overrides_only_the_lease_of_the_leader_that_began_it() {
-    let (leader, newer) = (Vote::new_committed(3, 2), Vote::new_committed(4, 1));
-    let from = |bytes, own| decode_vote_request(bytes, own).expect("decodes").leadership_transfer_from;
-    assert_eq!(from(older_transfer_vote(), leader), Some(leader));
-    assert_eq!(from(older_transfer_vote(), newer), None);
-    let mut request = VoteRequest::new(Vote::new(4, 3), Some(id(3, 2, 9)));
-    request.leadership_transfer_from = Some(leader);
-    let bytes = encode_vote_request(&request);
-    assert!(bytes.starts_with(&older_transfer_vote()), "older releases read the fields that they know");
-    assert_eq!(from(bytes, newer), Some(leader));
 }
 
 #[test]
@@ -156,7 +146,7 @@ proptest::proptest! {
             let _ = decode_membership(bytes.clone());
             let _ = decode_append(bytes.clone());
             let _ = decode_append_reply(bytes.clone());
-            let _ = decode_vote_request(bytes.clone(), Vote::new(u64::MAX, 1));
+            let _ = decode_vote_request(bytes.clone());
             let _ = decode_vote_reply(bytes.clone());
             let _ = decode_transfer(bytes.clone());
             let _ = decode_transfer_reply(bytes.clone());

@@ -363,7 +363,7 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             Ok(Body::AppendReply(codec::encode_append_reply(&reply)))
         }
         Some(Body::Vote(bytes)) => {
-            let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
+            let request = codec::decode_vote_request(bytes).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
             // A leader that transfers its leadership has given up its lease, but not that of a later leader.
             if request.leadership_transfer_from.is_none_or(|from| from.leader_id() < own_vote().leader_id()) {
@@ -389,7 +389,7 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
         }
         Some(Body::PreVote(bytes)) => {
             refuse_while_quiet(group)?;
-            let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
+            let request = codec::decode_vote_request(bytes).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
             let refusal = refuse_for_leader(group, request.vote.leader_id().node_id);

@@ -6,23 +6,17 @@
 //! - a change of expiry on a hash, field or page in a write that names no version;
 //! - a change of expiry on a field or page that is alone in its write.
 //!
-//! From level 5 on, the writes of a client that is known to be an application also get [`Mutation::WHOLE_VALUES`], and cannot return
+//! The writes of a client that is known to be an application also get [`Mutation::WHOLE_VALUES`], and cannot return
 //! the top record of a paged string.
 
 use super::audience::Audience;
-use crate::storage::level::Level;
 use undb_engine::command::{Action, Command, Condition, Mutation, Op};
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_types::redis_kind::{self, FIELD, HASH, PAGE, PAGED_STRING, is_composite};
-use undb_types::{Feature, Partitioning, hash_key_start};
+use undb_types::{Partitioning, hash_key_start};
 
 const PARTS: u16 = (1 << FIELD) | (1 << PAGE);
-
-/// Returns true if a client's writes must keep Redis values whole.
-pub(crate) fn needs_whole_values(level: &Level, audience: Audience) -> bool {
-    audience.is_application() && level.allows(Feature::WholeValues)
-}
 
 /// Returns true for a put of a top record whose pages or whose value a scan has left out.
 fn is_incomplete_copy(put: &v1::Put) -> bool {
@@ -32,7 +26,7 @@ fn is_incomplete_copy(put: &v1::Put) -> bool {
 
 /// Checks the mutations of a client's request. It marks those of an application's commit, because the other shards of the
 /// transaction do not know the client.
-pub(crate) fn admit(level: &Level, audience: Audience, op: &mut v1::kv_request::Op) -> Result<(), v1::Error> {
+pub(crate) fn admit(audience: Audience, op: &mut v1::kv_request::Op) -> Result<(), v1::Error> {
     let mark = u32::from(Mutation::WHOLE_VALUES);
     let check = |mutation: &v1::Mutation| match &mutation.op {
         _ if mutation.unless_kinds & mark != 0 => {
@@ -48,7 +42,7 @@ pub(crate) fn admit(level: &Level, audience: Audience, op: &mut v1::kv_request::
     match op {
         v1::kv_request::Op::Write(write) => write.mutations.iter().try_for_each(check),
         v1::kv_request::Op::Commit(commit) => {
-            let added = if needs_whole_values(level, audience) { mark } else { 0 };
+            let added = if audience.is_application() { mark } else { 0 };
             for mutation in commit.parts.iter_mut().flat_map(|part| &mut part.mutations) {
                 check(mutation)?;
                 mutation.unless_kinds |= added;
@@ -59,24 +53,16 @@ pub(crate) fn admit(level: &Level, audience: Audience, op: &mut v1::kv_request::
     }
 }
 
-/// Refuses a guard that an older replica could not read, or adds the store's own guards if every replica can read them.
-pub(crate) fn apply(
-    level: &Level,
-    audience: Audience,
-    command: &mut Command,
-    partitioning: Partitioning,
-) -> Result<(), v1::Error> {
-    let Action::Write(mutations) = &mut command.action else { return Ok(()) };
+/// Adds the store's own guards to a write.
+pub(crate) fn apply(audience: Audience, command: &mut Command, partitioning: Partitioning) {
+    let Action::Write(mutations) = &mut command.action else { return };
     // A client that sends guards knows the kinds of its records.
-    if mutations.iter().any(|mutation| mutation.unless_kinds != 0) {
-        level.admit(Feature::KindGuards, "a write with a kind guard", ErrorCode::NotSupported)?;
-    } else if level.allows(Feature::KindGuards) {
+    if mutations.iter().all(|mutation| mutation.unless_kinds == 0) {
         protect(mutations, partitioning, true);
     }
-    if needs_whole_values(level, audience) {
+    if audience.is_application() {
         require_whole_values(mutations, partitioning);
     }
-    Ok(())
 }
 
 /// Adds the store's own guards to a part of a transaction. `is_whole` says that the transaction has no other part.

@@ -10,7 +10,7 @@ use crate::service::snapshot::views::PinnedViews;
 use crate::storage::disk_gate::DiskGate;
 use crate::storage::disks::DiskMonitor;
 use crate::storage::home::Home;
-use crate::storage::level::Level;
+use crate::storage::level::LevelTracker;
 use crate::storage::trash::Trash;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +26,7 @@ pub struct StatsCollector {
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
     pub home: Arc<Home>,
-    pub level: Arc<Level>,
+    pub level_tracker: Arc<LevelTracker>,
     pub disk: Arc<DiskGate>,
     pub trash: Arc<Trash>,
     pub log: Log,
@@ -79,7 +79,7 @@ impl StatsCollector {
             disk_slow: self.lifecycle.is_slow.load(Ordering::Relaxed),
             trash_bytes: self.trash.bytes(),
             level: undb_types::LEVEL,
-            level_kept: self.level.kept(),
+            level_kept: self.level_tracker.kept(),
             index: Some(outline(&engine)),
             cpu_ms: process::cpu_time().as_millis() as u64,
             cpu_limit_millicores: process::cpu_limit_millicores(),

@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::replica::apply::options::is_leased;
 use crate::replica::registry::ReplicaRegistry;
 use crate::storage::home::Home;
-use crate::storage::level::Level;
+use crate::storage::level::LevelTracker;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tonic::{Request, Response, Status};
@@ -23,7 +23,7 @@ pub struct Inventory {
     pub clock: Clock,
     pub lifecycle: Arc<Lifecycle>,
     pub home: Arc<Home>,
-    pub level: Arc<Level>,
+    pub level_tracker: Arc<LevelTracker>,
     pub addresses: Arc<Addresses>,
     pub replicas: Arc<ReplicaRegistry>,
 }
@@ -66,7 +66,7 @@ impl Inventory {
             seen_incarnation: seen.incarnation,
             seen_control_lease: seen.control_lease,
             seen_revision,
-            level_kept: self.level.kept(),
+            level_kept: self.level_tracker.kept(),
             clock_ms: self.clock.now_ms(),
             addresses,
             replicas,

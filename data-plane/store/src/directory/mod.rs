@@ -144,10 +144,11 @@ impl Directory {
 
     /// From now on builds below this level do not open it. `reached` is the level that the cluster already has.
     pub fn keep_level(&mut self, level: u32, reached: u32) -> Result<(), StoreError> {
-        self.identity.format_version = self.identity.format_version.max(identity::FORMAT_WITH_LEVEL);
-        self.identity.level = level;
-        self.identity.reached_level = reached;
-        self.identity.write(&*self.below, &self.path)
+        let format_version = self.identity.format_version.max(identity::FORMAT_WITH_LEVEL);
+        let marked = Identity { format_version, level, reached_level: reached, ..self.identity.clone() };
+        marked.write(&*self.below, &self.path)?;
+        self.identity = marked;
+        Ok(())
     }
 
     /// The newest authority that was written down.

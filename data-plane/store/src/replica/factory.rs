@@ -19,7 +19,6 @@ use crate::protocol::Answer;
 use crate::protocol::wire::raft_error;
 use crate::storage::disk_gate::DiskGate;
 use crate::storage::home::Home;
-use crate::storage::level::Level;
 use crate::storage::staging::Staging;
 use crate::storage::trash::Trash;
 use crate::storage::{engine_kind, log_is_empty};
@@ -43,7 +42,6 @@ pub struct ReplicaFactory {
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
     pub home: Arc<Home>,
-    pub level: Arc<Level>,
     pub disk: Arc<DiskGate>,
     pub staging: Arc<Staging>,
     pub trash: Arc<Trash>,
@@ -120,7 +118,6 @@ impl ReplicaFactory {
             log: self.log.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
-            level: self.level.clone(),
             disk: self.disk.clone(),
             throttle: self.intake.throttle.clone(),
             admission: self.intake.admission.clone(),

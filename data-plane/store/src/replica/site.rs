@@ -4,13 +4,12 @@
 
 use super::Open;
 use crate::protocol::site::{is_replicated, not_primary};
-use crate::storage::level::Level;
 use std::sync::Weak;
 use undb_proto::v1::{self, Consistency, ErrorCode, SiteRule};
 use undb_proto::wire_error;
 use undb_raft::Host;
 use undb_types::redis_kind::is_composite;
-use undb_types::{Feature, Replication, SiteAccess, site_of, stamp_time_ms};
+use undb_types::{Replication, SiteAccess, site_of, stamp_time_ms};
 
 /// A record that is further in the future is left to the link, which knows how much clock skew the table allows.
 const AHEAD_MS_MAX: u64 = 5000;
@@ -43,8 +42,8 @@ pub fn confine_to_links(open: &Open, write: &mut v1::WriteRequest) -> Result<(),
     }
 }
 
-/// Refuses a link mark that is misplaced, or that a replica of an older version could not read.
-pub fn check_marks(level: &Level, write: &v1::WriteRequest) -> Result<(), v1::Error> {
+/// Refuses a link mark that is misplaced.
+pub fn check_marks(write: &v1::WriteRequest) -> Result<(), v1::Error> {
     let is_mark = |mutation: &v1::Mutation| matches!(&mutation.op, Some(v1::mutation::Op::Replicate(replicate)) if !replicate.mark.is_empty());
     match write.mutations.iter().position(is_mark) {
         Some(at) if at + 1 < write.mutations.len() || !write.mutations.iter().all(is_replicated) => {
@@ -53,10 +52,6 @@ pub fn check_marks(level: &Level, write: &v1::WriteRequest) -> Result<(), v1::Er
                 "a link mark must come last, after replicated records only",
             ))
         }
-        Some(_) if !level.allows(Feature::LinkMarks) => Err(wire_error(
-            ErrorCode::Unavailable,
-            "this store has not learned yet that the cluster's level allows link marks",
-        )),
         _ => Ok(()),
     }
 }
@@ -76,13 +71,8 @@ pub(crate) fn is_forwardable(kind: u32, version: u64, term: u64) -> bool {
 }
 
 /// Returns true if the responses to this shard's writes carry a position.
-pub(crate) fn reports_positions(level: &Level, open: &Open) -> bool {
-    open.machine.shard().link().access.is_active() && knows_link_progress(level)
-}
-
-/// It uses the level on disk, so that the answer stays the same across a restart.
-pub(crate) fn knows_link_progress(level: &Level) -> bool {
-    level.kept() >= Feature::LinkMarks.level()
+pub(crate) fn reports_positions(open: &Open) -> bool {
+    open.machine.shard().link().access.is_active()
 }
 
 /// Checks the records that a client brings from a secondary site, and gives them the shard's fence.

@@ -69,7 +69,7 @@ use crate::storage::disk_gate::DiskGate;
 use crate::storage::disks::DiskMonitor;
 use crate::storage::home::Home;
 use crate::storage::key_rotation::KeyRotation;
-use crate::storage::level::{Level, LevelTracker};
+use crate::storage::level::{LevelTracker, RecordedLevels};
 use crate::storage::staging::Staging;
 use crate::storage::trash::{Trash, TrashCollector};
 use parking_lot::Mutex;
@@ -115,7 +115,7 @@ pub(super) struct Store {
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
     pub home: Arc<Home>,
-    pub level: Arc<Level>,
+    pub level_tracker: Arc<LevelTracker>,
     pub disk: Arc<DiskGate>,
     pub staging: Arc<Staging>,
     pub trash: Arc<Trash>,
@@ -155,8 +155,9 @@ impl Store {
         let disk = Arc::new(DiskGate::default());
         let staging =
             Arc::new(Staging::open(directory.fs.clone(), &directory.path, disk.clone(), engine.clone()));
-        let level = Arc::new(Level::new(&directory.identity));
+        let levels = RecordedLevels::of(&directory.identity);
         let home = Arc::new(home_of(directory)?);
+        let level_tracker = part!(LevelTracker { home, recorded: Mutex::new(levels) });
         let intake = Arc::new(intake_within(budgets.request_bytes));
         let readers = Arc::new(Readers::new(&intake.budget));
         let history = &readers.history;
@@ -182,7 +183,6 @@ impl Store {
             meters,
             lifecycle,
             home,
-            level,
             disk,
             staging,
             trash,
@@ -202,7 +202,6 @@ impl Store {
         let load = part!(LoadMonitor { names, lifecycle, throttled, replicas, asked: Default::default() });
         let repeats = part!(Repeats {
             lifecycle,
-            level,
             intake,
             replicas,
             large_answers: Default::default(),
@@ -215,7 +214,7 @@ impl Store {
             meters,
             lifecycle,
             home,
-            level,
+            level_tracker,
             disk,
             staging,
             trash,
@@ -298,18 +297,17 @@ pub(super) struct ServiceLayer {
 
 impl ServiceLayer {
     fn assemble(store: &Store) -> Self {
-        let Store { config, names, clock, meters, lifecycle, level, disk, staging, .. } = store;
+        let Store { config, names, clock, meters, lifecycle, disk, staging, .. } = store;
         let Store { trash, host, addresses, guard, intake, throttled, readers, rules, .. } = store;
         let Store { authorizer, replicas, router, repair, clock_bound, load, repeats, .. } = store;
         let checks =
-            part!(ArrivalChecks { level, host, throttled, authorizer, replicas, router, clock_bound, load });
+            part!(ArrivalChecks { host, throttled, authorizer, replicas, router, clock_bound, load });
         let engine = &store.engine;
         let views =
             part!(PinnedViews { names, disk, engine, authorizer, repair, load, state: Default::default() });
-        let reader =
-            part!(ReadExecutor { lifecycle, level, host, intake, authorizer, router, repair, load, views });
-        let deleter = part!(RangeDeleter { level, host, repair });
-        let participant = part!(TransactionParticipant { level, replicas, router, clock_bound, load });
+        let reader = part!(ReadExecutor { lifecycle, host, intake, authorizer, router, repair, load, views });
+        let deleter = part!(RangeDeleter { host, repair });
+        let participant = part!(TransactionParticipant { replicas, router, clock_bound, load });
         let steps = part!(StepSender {
             names,
             lifecycle,
@@ -327,7 +325,6 @@ impl ServiceLayer {
             clock,
             meters,
             lifecycle,
-            level,
             host,
             intake,
             throttled,
@@ -336,7 +333,7 @@ impl ServiceLayer {
             steps,
             lock_resolver
         });
-        let leases = part!(BackupLeases { lifecycle, level, disk, host, replicas });
+        let leases = part!(BackupLeases { lifecycle, disk, host, replicas });
         let feeds = part!(ChangeFeeds {
             names,
             clock,
@@ -350,7 +347,7 @@ impl ServiceLayer {
             repair,
             load
         });
-        let bounds = part!(ChangeBoundsReader { level, readers, repair, clock_bound, leases });
+        let bounds = part!(ChangeBoundsReader { readers, repair, clock_bound, leases });
         let snapshots = snapshot_service(store, &views, &steps);
         let kv = part!(KvService {
             config,
@@ -392,7 +389,6 @@ impl ServiceLayer {
         let bulk = part!(BulkLoader {
             names,
             lifecycle,
-            level,
             disk,
             staging,
             trash,
@@ -402,7 +398,7 @@ impl ServiceLayer {
             authorizer,
             replicas
         });
-        let cleaner = part!(StagingCleaner { lifecycle, level, disk, staging, replicas });
+        let cleaner = part!(StagingCleaner { lifecycle, disk, staging, replicas });
         Self { lock_resolver, leases, feeds, kv, exporter, relays, bulk, cleaner }
     }
 }
@@ -537,19 +533,18 @@ pub(super) struct ControlLayer {
 
 impl ControlLayer {
     fn assemble(store: &Store, services: &ServiceLayer, maintenance: &MaintenanceLayer) -> Self {
-        let Store { config, names, clock, meters, lifecycle, home, level, disk, .. } = store;
+        let Store { config, names, clock, meters, lifecycle, home, level_tracker, disk, .. } = store;
         let Store { trash, log, engine, host, addresses, workers, guard, rules, .. } = store;
         let Store { disks, replicas, factory, .. } = store;
         let ServiceLayer { cleaner, .. } = services;
         let MaintenanceLayer { compactor, checker, .. } = maintenance;
         let authority = part!(AuthorityCheck { names, lifecycle, home, workers, rules });
-        let level_tracker = part!(LevelTracker { home, level, engine });
         let stats = part!(StatsCollector {
             config,
             meters,
             lifecycle,
             home,
-            level,
+            level_tracker,
             disk,
             trash,
             log,
@@ -621,7 +616,7 @@ impl ControlLayer {
         let quotas =
             part!(QuotaService { lifecycle, home, replicas, authority, shares_changed: Default::default() });
         let inventory =
-            part!(Inventory { config, names, clock, lifecycle, home, level, addresses, replicas });
+            part!(Inventory { config, names, clock, lifecycle, home, level_tracker, addresses, replicas });
         Self { heartbeat, admin, quotas, inventory }
     }
 }

@@ -1,11 +1,12 @@
 //! From a configuration to a store that serves, and back.
 //!
 //! ```text
-//! directory -> log, engine -> register (the first time: wait for control) -> serve -> replicas -> heartbeats
+//! directory -> log, engine -> register and learn the level (the first time: wait for control) -> serve -> replicas -> heartbeats
 //! ```
 
 mod assemble;
 mod concerns;
+mod level;
 mod readiness;
 mod report;
 mod stop;
@@ -136,6 +137,9 @@ pub fn start_with(
             directory =
                 register_first(&config, directory, &control, &address, is_rolled_back, &shutdown).await?;
         }
+        let directory = level::await_serving_level(&config, directory, &control, &address, &shutdown).await?;
+        engine.keep_cold_apart();
+        engine.enable_compression();
         let identity = directory.identity.clone();
         let raft = &config.raft;
         let ms = Duration::from_millis;

@@ -20,12 +20,8 @@ pub struct State {
     pub heartbeats: BTreeMap<u64, v1::HeartbeatRequest>,
     /// The last of each store as it came, if it had only changes.
     pub changes: BTreeMap<u64, v1::HeartbeatChangesRequest>,
-    /// It is of a build that knows only whole heartbeats.
-    pub is_older: bool,
     /// It answers nobody. Those who wait for heartbeats still hear each attempt.
     pub is_away: bool,
-    /// The cluster stays at this level.
-    pub held_level: Option<u32>,
     pub lease: u64,
     /// Registrations of copies: the store that they were made of is still heard from elsewhere.
     pub refused: usize,
@@ -120,16 +116,19 @@ impl Service {
     }
 
     fn take(&self, state: &mut State, whole: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
-        let kept_number = if state.is_older { 0 } else { whole.number };
+        let kept_number = whole.number;
         state.refusals.extend(whole.refusals.clone());
         let log_mark = state.log_marks.as_mut().and_then(|marks| {
             marks.extend(whole.log_mark.map(|mark| (whole.store_id, mark)));
             marks.get(&whole.store_id).copied()
         });
-        state.heartbeats.insert(whole.store_id, whole);
+        // A starting store asks for the level before it opens its replicas.
+        if whole.partitions_left_out != u64::MAX {
+            state.heartbeats.insert(whole.store_id, whole);
+        }
         self.0.changed.send_modify(|n| *n += 1);
         let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
-        let level = state.held_level.unwrap_or(undb_types::LEVEL);
+        let level = undb_types::LEVEL;
         v1::HeartbeatResponse {
             control_lease,
             stores,
@@ -252,9 +251,6 @@ impl Control for Service {
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
         self.require_there()?;
         let (changes, mut state) = (request.into_inner(), self.0.state.lock());
-        if state.is_older {
-            return Err(Status::unimplemented(""));
-        }
         let mut whole = changes.heartbeat.clone().expect("a heartbeat");
         let Some(before) = state.heartbeats.get(&whole.store_id).filter(|h| h.number == changes.since_number)
         else {

@@ -101,23 +101,7 @@ impl Cluster {
         disk: Disk,
         clock: impl Fn() -> Clock,
     ) -> Cluster {
-        Self::start_under(FakeControl::start().await, count, tune, disk, clock).await
-    }
-
-    /// On real files, in a cluster that stays at this level.
-    pub async fn start_at_level(count: usize, tune: fn(&mut Config), level: u32) -> Cluster {
-        let (control, clock) = (FakeControl::start().await, Clock::manual(START_MS));
-        control.state.lock().held_level = Some(level);
-        Self::start_under(control, count, tune, Disk::Real, || clock.clone()).await
-    }
-
-    async fn start_under(
-        control: Arc<FakeControl>,
-        count: usize,
-        tune: fn(&mut Config),
-        disk: Disk,
-        clock: impl Fn() -> Clock,
-    ) -> Cluster {
+        let control = FakeControl::start().await;
         let dir = tempfile::tempdir().expect("tempdir");
         let table = v1::TableOptions {
             name: "t".into(),
@@ -255,9 +239,6 @@ impl Cluster {
             self.create(i, 101 + i as u64, true).await.expect("created");
         }
         self.agreed_leader(self.shard.shard_id).await;
-        // A store sends changes only after it has processed the answer to a heartbeat, which has the cluster's level.
-        let know_the_level = |state: &State| (state.changes.len() == self.nodes.len()).then_some(());
-        self.control.wait("every store to learn the level", know_the_level).await;
     }
 
     /// Orders store `i` to make a replica.

@@ -24,7 +24,6 @@ use crate::protocol::wire::{busy, raft_error};
 use crate::replica::apply::options::AppliedOptions;
 use crate::replica::locks::{Footprint, LockQueue, Role, halfway};
 use crate::storage::disk_gate::{Admission, DiskGate};
-use crate::storage::level::Level;
 use awaited::AwaitedEntries;
 use foldhash::HashMap;
 use parking_lot::Mutex;
@@ -92,7 +91,6 @@ struct Inner {
     engine: Arc<Engine>,
     log: Log,
     host: Host,
-    level: Arc<Level>,
     disk: Arc<DiskGate>,
     throttle: Arc<Throttle>,
     admission: Arc<WriteAdmission>,
@@ -136,8 +134,6 @@ pub struct WriterParts {
     pub log: Log,
     /// Time for the entries.
     pub host: Host,
-    /// Decides the format of the entries.
-    pub level: Arc<Level>,
     /// Whether there is room.
     pub disk: Arc<DiskGate>,
     /// How fast data may come.
@@ -216,7 +212,6 @@ impl Writer {
                 engine: parts.engine,
                 log: parts.log,
                 host: parts.host,
-                level: parts.level,
                 disk: parts.disk,
                 throttle: parts.throttle,
                 admission: parts.admission,

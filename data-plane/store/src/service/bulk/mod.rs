@@ -28,7 +28,6 @@ use crate::replica::registry::ReplicaRegistry;
 use crate::replica::site::check_read;
 use crate::replica::{Open, Replica};
 use crate::storage::disk_gate::{Admission, DiskGate};
-use crate::storage::level::Level;
 use crate::storage::staging::entry::{self};
 use crate::storage::staging::{Destination, Name, Staging, no_room};
 use crate::storage::trash::Trash;
@@ -43,7 +42,6 @@ use undb_guard::Caller;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::{CopyWork, GroupStatus, Host, Member};
-use undb_types::Feature;
 
 /// The largest record, and a part's worth of others before it.
 pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
@@ -59,7 +57,6 @@ type Outcome<T = ()> = Result<T, v1::Error>;
 pub struct BulkLoader {
     pub names: Arc<Names>,
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub disk: Arc<DiskGate>,
     pub staging: Arc<Staging>,
     pub trash: Arc<Trash>,
@@ -104,11 +101,7 @@ impl BulkLoader {
         let staging = self.with_permit(move |bulk| {
             let _held = held;
             let shape = replica.shape();
-            let to = Destination {
-                group: replica.id,
-                keys: (&shape.range, replica.partitioning),
-                may_separate: bulk.level.allows(Feature::StagedValues),
-            };
+            let to = Destination { group: replica.id, keys: (&shape.range, replica.partitioning) };
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
             let may_have = |load: &v1::StagedLoad, install_bytes: u64| {
                 quota::check_table(&replica, load.bytes)?;
@@ -142,7 +135,7 @@ impl BulkLoader {
         self.to_load(&header, caller)?;
         crate::replica::restore_fence::check(&open, header.restore_fence)?;
         check_read(&open, v1::Consistency::Linearizable, v1::SiteRule::Primary)?;
-        if !is_empty_for_load(&self.level, &open).await? {
+        if !is_empty_for_load(&open).await? {
             let is_tracked = open.machine.shard().tracking().is_some();
             let or_tombstones = if is_tracked { ", or tombstones of deleted records" } else { "" };
             let message = format!("shard {} has records{or_tombstones}", name.shard);
@@ -178,11 +171,6 @@ impl BulkLoader {
     fn to_load(&self, header: &v1::Header, caller: &Caller) -> Outcome<Arc<Replica>> {
         check_store(header, &self.names.cluster_id, self.names.store_id)
             .inspect_err(|error| self.rules.note_stop(error))?;
-        if !self.level.allows(Feature::Motion) {
-            let message = "a bulk load needs cluster level 2, and this store has not been told that the \
-                           cluster has reached it; see `undb status`";
-            return Err(wire_error(ErrorCode::Unavailable, message));
-        }
         let replica = self.replicas.get(header.shard_id).ok_or_else(|| {
             wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
         })?;
@@ -257,11 +245,10 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Outcome<T> + Send +
         .unwrap_or_else(|e| Err(wire_error(ErrorCode::Internal, e.to_string())))
 }
 
-/// Returns true if a shard has nothing that a load must keep. Stores below level 4 load only a shard without tombstones.
-async fn is_empty_for_load(level: &Level, open: &Open) -> Outcome<bool> {
-    let has_no_keys = open.machine.shard().stats().keys == 0;
-    if has_no_keys || !level.allows(Feature::Transactions) {
-        return Ok(has_no_keys);
+/// Returns true if a shard has nothing that a load must keep.
+async fn is_empty_for_load(open: &Open) -> Outcome<bool> {
+    if open.machine.shard().stats().keys == 0 {
+        return Ok(true);
     }
     let machine = open.machine.clone();
     let unreadable = |error: ShardError| wire_error(ErrorCode::Unavailable, error.to_string());

@@ -6,7 +6,6 @@ use crate::protocol::wire::busy;
 use crate::replica::Open;
 use crate::replica::registry::ReplicaRegistry;
 use crate::storage::disk_gate::DiskGate;
-use crate::storage::level::Level;
 use crate::storage::staging::{Kept, Name, Staging};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +45,6 @@ fn next(pin: u64, is_given_up: bool, applied: u64, keys: u64) -> Next {
 /// Removes the files of bulk loads that are installed or abandoned.
 pub struct StagingCleaner {
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub disk: Arc<DiskGate>,
     pub staging: Arc<Staging>,
     pub replicas: Arc<ReplicaRegistry>,
@@ -85,8 +83,8 @@ impl StagingCleaner {
                 let shard = open.machine.shard();
                 let applied = shard.applied().log_id.map_or(0, |id| id.index);
                 // Tombstones do not show that the load was installed, so its client may still ask again.
-                let is_empty = (1..=applied).contains(&kept.pin)
-                    && is_empty_for_load(&self.level, &open).await.unwrap_or(false);
+                let is_empty =
+                    (1..=applied).contains(&kept.pin) && is_empty_for_load(&open).await.unwrap_or(false);
                 let keys = if is_empty { 0 } else { shard.stats().keys };
                 match next(kept.pin, is_given_up, applied, keys) {
                     Next::Keep => false,

@@ -25,7 +25,6 @@ use crate::replica::apply::options::is_leased;
 use crate::replica::lease_holders::{LeaseEvent, UNKNOWN_HOLDER};
 use crate::replica::registry::ReplicaRegistry;
 use crate::storage::disk_gate::DiskGate;
-use crate::storage::level::Level;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +32,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::{DiskRoom, Host};
-use undb_types::Feature;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECKS_AT_ONCE: usize = 64;
@@ -41,7 +39,6 @@ const CHECKS_AT_ONCE: usize = 64;
 /// Grants, renews and expires backup leases.
 pub struct BackupLeases {
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub disk: Arc<DiskGate>,
     pub host: Host,
     pub replicas: Arc<ReplicaRegistry>,
@@ -56,7 +53,7 @@ impl BackupLeases {
         ends: bool,
         deadline: Instant,
     ) -> Outcome {
-        if holder == UNKNOWN_HOLDER || !self.level.allows(Feature::Transactions) {
+        if holder == UNKNOWN_HOLDER {
             return Ok(());
         }
         let event = if ends { LeaseEvent::Ended(holder) } else { LeaseEvent::Renewed(holder) };

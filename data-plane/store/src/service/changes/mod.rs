@@ -29,7 +29,6 @@ use crate::replica::mend::ValueRepair;
 use crate::replica::registry::ReplicaRegistry;
 use crate::replica::router::ReplicaRouter;
 use crate::replica::{Open, Replica};
-use crate::storage::level::Level;
 use lease::BackupLeases;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -41,7 +40,7 @@ use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
 use undb_runtime::Clock;
-use undb_types::{BATCH_LEN_MAX, Feature, KeyRange, LinkMarks, LinkRole, stamp_time_ms};
+use undb_types::{BATCH_LEN_MAX, KeyRange, LinkMarks, LinkRole, stamp_time_ms};
 
 const READERS_MAX: usize = 128;
 const SCANS_MAX: usize = 2;
@@ -85,7 +84,6 @@ fn history_bytes(limit_bytes: u64) -> u64 {
 
 /// Reports the bounds of a shard's change stream, and closes consistent cuts.
 pub struct ChangeBoundsReader {
-    pub level: Arc<Level>,
     pub readers: Arc<Readers>,
     pub repair: Arc<ValueRepair>,
     pub clock_bound: Arc<ClockBound>,
@@ -163,7 +161,6 @@ impl ChangeBoundsReader {
         keeps_clock: bool,
         deadline: Instant,
     ) -> Outcome {
-        self.level.admit(Feature::Transactions, "a consistent cut", ErrorCode::NotSupported)?;
         if !keeps_clock && open.machine.shard().resolved().position <= cut {
             self.clock_bound.admit_time(open, stamp_time_ms(cut), "the cut")?;
             open.writer.write(TransactionCommand::RaiseClock { above: cut }.into(), deadline).await?;

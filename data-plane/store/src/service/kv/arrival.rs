@@ -19,10 +19,8 @@ use crate::replica::response::repeats::Repeatable;
 use crate::replica::router::{Message, ReplicaRouter, Target};
 use crate::replica::site::{admit_forwarded, check_marks, confine_to_links, reports_positions};
 use crate::replica::{Open, restore_fence};
-use crate::storage::level::Level;
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
-use undb_engine::command;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::snapshot_request::Action;
@@ -85,7 +83,6 @@ pub(super) struct AdmittedWrite<'a> {
 
 /// Decides whether a request that has just arrived may proceed.
 pub struct ArrivalChecks {
-    pub level: Arc<Level>,
     pub host: Host,
     pub throttled: Arc<ThrottledTables>,
     pub authorizer: Arc<Authorizer>,
@@ -123,7 +120,7 @@ impl ArrivalChecks {
             self.authorizer.allow_commit(shown, commit)?;
         }
         check_op(&op)?;
-        kind_guards::admit(&self.level, reply.audience, &mut op)?;
+        kind_guards::admit(reply.audience, &mut op)?;
         reply.comparisons = LongComparisons::of(reply.audience, &op);
         reply.order = CausalOrder::of(&self.replicas, header, &caller, &op);
         if let Some(order) = &reply.order {
@@ -172,17 +169,13 @@ impl ArrivalChecks {
         let overdraws_from = overdraws(&request).then(|| open.machine.shard().stats().bytes);
         confine_to_links(&open, &mut request)?;
         restore_fence::mark_own_write(&mut request, header.restore_fence);
-        let linked = reports_positions(&self.level, &open).then(|| Arc::downgrade(&open));
+        let linked = reports_positions(&open).then(|| Arc::downgrade(&open));
         admit_forwarded(&self.host, &open, &mut request)?;
-        check_marks(&self.level, &request)?;
-        self.level.admit_batch(request.mutations.len())?;
+        check_marks(&request)?;
         let partitioning = target.replica.partitioning;
         let mut write = write_from_wire(request, header.request_id, &target.shape.range, partitioning)?;
         if let Write::One(command) = &mut write {
-            if let command::Action::Write(mutations) = &mut command.action {
-                self.level.clear_unsupported_flags(mutations);
-            }
-            kind_guards::apply(&self.level, reply.audience, command, partitioning)?;
+            kind_guards::apply(reply.audience, command, partitioning);
         }
         Ok(Admitted::Write(AdmittedWrite { target, open, write, overdraws_from, linked }))
     }

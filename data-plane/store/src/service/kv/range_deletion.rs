@@ -3,12 +3,10 @@
 //! Replicas compact at different times, so an entry cannot stop after a number of deleted keys. Instead, the leader scans one page
 //! ahead, and gives the entry the end of that page. The table's quota of bytes pays for the keys that this scan skips.
 
-use crate::admission::kind_guards::needs_whole_values;
 use crate::protocol::wire::outcome_to_wire;
 use crate::replica::mend::ValueRepair;
 use crate::replica::response::Reply;
 use crate::replica::{Open, Replica};
-use crate::storage::level::Level;
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -22,7 +20,6 @@ use undb_types::{KeyRange, redis_kind};
 
 /// The parts that all range deletions of a store use.
 pub struct RangeDeleter {
-    pub level: Arc<Level>,
     pub host: Host,
     pub repair: Arc<ValueRepair>,
 }
@@ -42,7 +39,7 @@ impl RangeDeletion {
         deadline: Instant,
         reply: &Reply,
     ) -> Result<v1::WriteResponse, v1::Error> {
-        let is_guarded = needs_whole_values(&self.deleter.level, reply.audience);
+        let is_guarded = reply.audience.is_application();
         let mut unless_kinds = if is_guarded { Mutation::WHOLE_VALUES | redis_kind::PARTS_MASK } else { 0 };
         let (mut next, mut removed) = (Some(start), 0);
         while let Some(key) = next.take() {

@@ -27,7 +27,6 @@ use crate::replica::router::{ReplicaRouter, Target};
 use crate::replica::site::{check_get, check_read};
 use crate::replica::{Open, Replica};
 use crate::service::snapshot::views::PinnedViews;
-use crate::storage::level::Level;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -39,7 +38,7 @@ use undb_engine::tree::Row;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
-use undb_types::{Feature, GroupId, KeyRange, Partitioning, VALUE_BYTES_MAX};
+use undb_types::{GroupId, KeyRange, Partitioning, VALUE_BYTES_MAX};
 use v1::kv_response::Result as Answer;
 
 /// Every full page ends a little behind what was paid for; that alone must not get it refused.
@@ -69,7 +68,6 @@ struct Gets {
 /// Executes gets, scans, queries and the other requests that only read.
 pub struct ReadExecutor {
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub host: Host,
     pub intake: Arc<Intake>,
     pub authorizer: Arc<Authorizer>,
@@ -478,7 +476,6 @@ async fn scan_page(
             Mark::of(scan.consistency(), scan.moment)
                 .check(open, page.met_expired, has_passed)
                 .map_err(Failure::Wire)?;
-            let filter = filter.filter(|_| reader.level.allows(Feature::FilteredChecks));
             let check = basis.map(|basis| basis.of_page(&request, &page, filter));
             return Ok((page, check));
         };

@@ -5,7 +5,7 @@ use crate::protocol::wire::busy;
 use crate::replica::read::pass;
 use crate::replica::read::stale::Freshness;
 use crate::replica::response::Reply;
-use crate::replica::site::{check_read, is_forwardable, knows_link_progress};
+use crate::replica::site::{check_read, is_forwardable};
 use crate::replica::{Open, Replica};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use undb_engine::shard::ShardError;
 use undb_engine::tree::{Caching, Found, TREE_KEY_BYTES_MAX, TreeReader};
 use undb_proto::v1::{self, Consistency, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, Feature, KeyRange, LinkMarks, next_stamp};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KeyRange, LinkMarks, next_stamp};
 
 /// The most keys that one request examines.
 const EXAMINED_MAX: usize = 64_000;
@@ -29,10 +29,6 @@ impl ReadExecutor {
         deadline: Instant,
         reply: &mut Reply,
     ) -> Result<v1::SiteWritesResponse, v1::Error> {
-        if !knows_link_progress(&self.level) {
-            let message = Feature::LinkMarks.refusal("the progress of a link", self.level.kept());
-            return Err(wire_error(ErrorCode::NotSupported, message));
-        }
         let range = KeyRange::from(asked.range.clone().unwrap_or_default());
         let is_valid = |key: &Bytes| key.len() <= TREE_KEY_BYTES_MAX && range.contains(key);
         if range.is_empty() || asked.keys.len() > BATCH_LEN_MAX || !asked.keys.iter().all(is_valid) {

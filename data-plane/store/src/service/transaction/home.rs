@@ -25,7 +25,6 @@ use crate::replica::router::Target;
 use crate::replica::transactions::DrivenAttempt;
 use crate::replica::write::turns::{self, UnansweredWrite};
 use crate::replica::write::writer::{self, grows};
-use crate::storage::level::Level;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -45,7 +44,7 @@ use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
 use undb_runtime::Clock;
-use undb_types::{Feature, KeyRange, stamp_time_ms};
+use undb_types::{KeyRange, stamp_time_ms};
 
 /// Bounds the time for which a silent participant keeps the locks of the others, whatever the client's deadline is.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(30);
@@ -74,7 +73,6 @@ pub struct CommitScheduler {
     pub clock: Clock,
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub host: Host,
     pub intake: Arc<Intake>,
     pub throttled: Arc<ThrottledTables>,
@@ -167,7 +165,6 @@ impl Commit {
         deadline: Instant,
         reply: &Reply,
     ) -> Answer<Self> {
-        scheduler.level.admit(Feature::Transactions, "a transaction", ErrorCode::NotSupported)?;
         let anchor = check_commit(&header, &request.parts)?;
         if !open.group.leads() {
             return Err(raft_error(open.group.not_leader()));

@@ -23,7 +23,6 @@
 //! | Links | A transaction runs at the primary, within one linked table. A seal completes only when the earlier locks are gone. A secondary site commits only Redis's multi-key puts and deletes, which read nothing. |
 //! | Restores | A table that is being restored refuses Prepare and Decide. |
 //! | Forced recovery | It raises the fence, and `undb recover` reports the surviving locks and records. A lost step can leave a transaction applied in part. |
-//! | Upgrades | The commands need cluster level 4. |
 //!
 //! The metrics count commits, conflicts, restarted attempts, lock waits and held locks.
 

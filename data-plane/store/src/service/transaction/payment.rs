@@ -62,8 +62,6 @@ impl CommitScheduler {
         for (bill, answer) in bills.into_iter().zip(answers) {
             match answer.map_err(|undelivered| undelivered.error) {
                 Ok(_) => paid.push(bill),
-                // A store of an older release charges the Prepare instead.
-                Err(error) if error.code() == ErrorCode::InvalidArgument => {}
                 Err(error) => {
                     self.throttled.note(bill.route.address.table_id, &error);
                     refusals.push((bill.part, error));

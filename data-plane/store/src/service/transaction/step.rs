@@ -14,7 +14,6 @@ use crate::replica::registry::ReplicaRegistry;
 use crate::replica::router::{ReplicaRouter, Target};
 use crate::replica::write::turns;
 use crate::replica::{Open, restore_fence};
-use crate::storage::level::Level;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,7 +26,7 @@ use undb_proto::v1::kv_response::Result as Response;
 use undb_proto::v1::step_request::Payment;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::{Feature, stamp_time_ms};
+use undb_types::stamp_time_ms;
 
 /// How long an attempt that holds locks waits for a turn, whose holder may be waiting for those locks.
 pub(super) const TURN_PATIENCE: Duration = Duration::from_millis(30);
@@ -50,7 +49,6 @@ pub(super) fn previous_bytes<'a>(results: impl Iterator<Item = &'a (u32, command
 
 /// Serves the steps of transactions at the shards that this store leads.
 pub struct TransactionParticipant {
-    pub level: Arc<Level>,
     pub replicas: Arc<ReplicaRegistry>,
     pub router: Arc<ReplicaRouter>,
     pub clock_bound: Arc<ClockBound>,
@@ -74,7 +72,6 @@ impl TransactionParticipant {
         if let Some(redirect) = open.group.redirect() {
             return Err(raft_error(redirect));
         }
-        self.level.admit(Feature::Transactions, "a transaction", ErrorCode::NotSupported)?;
         if matches!(step.payment(), Payment::Pay | Payment::Refund) {
             target.check(&self.router, header, &Caller { pass: None, from: None }, |_| true)?;
             return self.serve_payment(&target, &open, step).map(|()| v1::StepResponse::default());
@@ -132,13 +129,8 @@ impl TransactionParticipant {
         }
         let partitioning = target.replica.partitioning;
         let is_local = part.mutations.iter().all(|mutation| mutation.is_local)
-            && open.machine.shard().link().access == undb_types::SiteAccess::ActiveSecondary
-            && self.level.allows(Feature::SecondaryTransactions);
+            && open.machine.shard().link().access == undb_types::SiteAccess::ActiveSecondary;
         let mut part = part_from_wire(part, &target.shape.range, Some(partitioning))?;
-        if part.checks.iter().any(|check| check.filter.is_some()) {
-            self.level.admit(Feature::FilteredChecks, "a check with a filter", ErrorCode::NotSupported)?;
-        }
-        self.level.clear_unsupported_flags(&mut part.mutations);
         part.mutations.iter_mut().for_each(|mutation| mutation.is_local = is_local);
         kind_guards::apply_to_part(&mut part.mutations, partitioning, is_whole);
         Ok(part)

@@ -16,7 +16,7 @@ use undb_engine::GcReport;
 use undb_engine::command::Mutation;
 use undb_proto::v1::{self, ErrorCode};
 use undb_runtime::{Bearer, rpc};
-use undb_types::{BATCH_LEN_MAX, LinkRole};
+use undb_types::LinkRole;
 
 const TABLE: u64 = 6;
 const OF_OTHER_TABLE: u64 = 11;
@@ -59,11 +59,9 @@ const REFUSALS: &[Refusal] = &[
     (ErrorCode::InvalidArgument, "link mark", |s| {
         s.replicate(v1::Replicate { mark: "m".into(), ..Default::default() })
     }),
-    (ErrorCode::TooLarge, "records", |s| s.mutations.resize(BATCH_LEN_MAX + 1, put("key", "value"))),
     (ErrorCode::InvalidArgument, "no operation", |s| {
         s.mutations.push(v1::Mutation { op: None, ..put("key", "") })
     }),
-    (ErrorCode::NotSupported, "kind guard", |s| s.mutations[0].unless_kinds = 2),
     // Before the proposal.
     (ErrorCode::NotLeader, "", |s| s.header.shard_id = FOLLOWED),
     (ErrorCode::ServerBusy, "overloaded", |s| s.is_overloaded = true),
@@ -203,8 +201,7 @@ async fn create_shards(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_with_several_faults_is_refused_for_the_first() {
-    // This level has neither kind guards nor large batches.
-    let mut cluster = Cluster::start_at_level(2, |_| {}, 2).await;
+    let mut cluster = Cluster::start(2).await;
     create_shards(&mut cluster).await;
     let store = cluster.nodes[0].running.as_ref().expect("it is up").store.clone();
     cluster.control.wait("a known leader", |_| store.replicas.serving(FOLLOWED)?.group.redirect()).await;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bulk/SHARD-ID/rows, seal     the rows as the engine stages them; large values are in its data files already
-//! bulk/SHARD-ID/0, 1, ...      instead, below cluster level 4: the parts as they came, which a rollback can install
+//! bulk/SHARD-ID/0, 1, ...      instead, if a cluster below level 4 has pinned the load: the parts as they came
 //! bulk/SHARD-ID/pin-INDEX      empty: the files stay until this replica has applied that index
 //! ```
 //! A load is durable once it is pinned. What the parts hold is checked when they come and kept in memory only. After a start
@@ -59,8 +59,6 @@ pub struct Kept {
 pub(crate) struct Destination<'a> {
     pub group: GroupId,
     pub keys: (&'a KeyRange, Partitioning),
-    /// True if the cluster's level allows a new load to write its large values to data files.
-    pub may_separate: bool,
 }
 
 /// A load in the store's list.
@@ -265,14 +263,10 @@ impl Staging {
         let path = self.path(name);
         if number == 0 {
             undb_vfs::create_dir(&*self.fs, &path).map_err(failed)?;
-            if to.may_separate {
-                let stager = self.engine.stage_rows(to.group, &path).map_err(engine_failed)?;
-                contents.form = Form::Staging(Box::new(stager));
-            }
+            let stager = self.engine.stage_rows(to.group, &path).map_err(engine_failed)?;
+            contents.form = Form::Staging(Box::new(stager));
         }
-        let Form::Staging(stager) = &mut contents.form else {
-            return write_file_atomic(&*self.fs, &path.join(number.to_string()), part).map_err(failed);
-        };
+        let Form::Staging(stager) = &mut contents.form else { return Err(not_there()) };
         // The check has decoded every record, so none is dropped here.
         stager.add(records(part).flatten()).map_err(engine_failed)?;
         contents.separated_bytes = stager.separated_bytes();

@@ -10,7 +10,7 @@ use undb_proto::wire_error;
 use undb_types::{KeyRange, Partitioning, VALUE_BYTES_MAX};
 use undb_vfs::RowYielder;
 
-/// Below cluster level 4 each part is a file. Apart from this many small parts, they must have this size on average.
+/// Apart from this many small parts, they must have this size on average.
 const SMALL_PARTS_MAX: u64 = 16;
 const PART_BYTES_MIN: u64 = 64 << 10;
 /// What a record may have in a part beside its key and value: all lengths and numbers at their longest.

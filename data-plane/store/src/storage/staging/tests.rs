@@ -76,9 +76,9 @@ impl Disk {
         self.engine.open_tree(group, EngineKind::Separated, THRESHOLD).expect("a tree")
     }
 
-    fn stage(&self, group: GroupId, may_separate: bool) -> Answer<v1::StagedLoad> {
+    fn stage(&self, group: GroupId) -> Answer<v1::StagedLoad> {
         let (name, all) = (Name { shard: group.shard.0, load_id: 1 }, KeyRange::all());
-        let to = Destination { group, keys: (&all, Partitioning::Range), may_separate };
+        let to = Destination { group, keys: (&all, Partitioning::Range) };
         for number in 0..PARTS {
             let records = records_of(number, self.large_bytes);
             let part: Vec<u8> = records.flat_map(|record| record.encode_length_delimited_to_vec()).collect();
@@ -87,8 +87,8 @@ impl Disk {
         Ok(v1::StagedLoad { index: 1, ..self.staging.whole(name, PARTS, &all)? })
     }
 
-    fn pinned(&self, group: GroupId, may_separate: bool) -> Answer<v1::StagedLoad> {
-        let load = self.stage(group, may_separate)?;
+    fn pinned(&self, group: GroupId) -> Answer<v1::StagedLoad> {
+        let load = self.stage(group)?;
         self.staging.pin(group, &load).map(|()| load)
     }
 
@@ -132,34 +132,52 @@ fn fast_dir() -> tempfile::TempDir {
 
 #[test]
 fn after_a_power_failure_at_any_operation_a_pinned_load_installs_and_any_other_leaves_nothing() {
-    for may_separate in [true, false] {
-        for operation in 0.. {
-            let dir = fast_dir();
-            let disk = Disk::open(dir.path());
-            disk.tree(group(1));
-            disk.fs.crash_at(disk.fs.ops() + operation);
-            let pinned = disk.pinned(group(1), may_separate).ok();
-            let is_done =
-                pinned.is_some_and(|load| disk.install(group(1), load).is_ok()) && disk.remove_all().is_ok();
-            assert!(is_done || disk.fs.crashed(), "operation {operation} fails without a crash");
-            let disk = disk.after_power_failure(operation);
-            disk.collect();
-            // Raft applies the entry again.
-            if let Some(load) = pinned {
-                disk.install(group(1), load).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
-            }
-            disk.remove_all().expect("removed");
-            disk.collect();
-            assert_eq!(disk.count("bulk"), 0, "operation {operation}");
-            match pinned {
-                Some(_) => disk.assert_loaded(group(1)),
-                None => assert_eq!(disk.count("engine/data"), 0, "operation {operation}"),
-            }
-            if is_done {
-                break;
-            }
+    for operation in 0.. {
+        let dir = fast_dir();
+        let disk = Disk::open(dir.path());
+        disk.tree(group(1));
+        disk.fs.crash_at(disk.fs.ops() + operation);
+        let pinned = disk.pinned(group(1)).ok();
+        let is_done =
+            pinned.is_some_and(|load| disk.install(group(1), load).is_ok()) && disk.remove_all().is_ok();
+        assert!(is_done || disk.fs.crashed(), "operation {operation} fails without a crash");
+        let disk = disk.after_power_failure(operation);
+        disk.collect();
+        // Raft applies the entry again.
+        if let Some(load) = pinned {
+            disk.install(group(1), load).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+        }
+        disk.remove_all().expect("removed");
+        disk.collect();
+        assert_eq!(disk.count("bulk"), 0, "operation {operation}");
+        match pinned {
+            Some(_) => disk.assert_loaded(group(1)),
+            None => assert_eq!(disk.count("engine/data"), 0, "operation {operation}"),
+        }
+        if is_done {
+            break;
         }
     }
+}
+
+#[test]
+fn a_load_that_was_pinned_as_parts_installs() {
+    let dirs = [fast_dir(), fast_dir()];
+    let [current, disk] = dirs.each_ref().map(|dir| Disk::open(dir.path()));
+    current.tree(group(1));
+    let load = current.stage(group(1)).expect("staged");
+    let path = disk.root.join("bulk/1-1");
+    undb_vfs::create_dir(&disk.fs, &path).expect("created");
+    for number in 0..PARTS {
+        let records = records_of(number, disk.large_bytes);
+        let part: Vec<u8> = records.flat_map(|record| record.encode_length_delimited_to_vec()).collect();
+        write_file_atomic(&disk.fs, &path.join(number.to_string()), &part).expect("written");
+    }
+    write_file_atomic(&disk.fs, &path.join("pin-1"), &[]).expect("written");
+    let disk = disk.after_power_failure(1);
+    disk.tree(group(1));
+    disk.install(group(1), load).expect("installed");
+    disk.assert_loaded(group(1));
 }
 
 #[test]
@@ -169,7 +187,7 @@ fn large_values_are_written_once_and_are_no_garbage_while_they_wait() {
     disk.tree(group(1));
     let written = || disk.fs.counters().total.written_bytes;
     let before = written();
-    let load = disk.pinned(group(1), true).expect("pinned");
+    let load = disk.pinned(group(1)).expect("pinned");
     let report = disk.engine.gc_step(1).expect("collected");
     assert!(report.deleted.is_empty() && report.space_amplification < 2.0, "{report:?}");
     disk.install(group(1), load).expect("installed");
@@ -191,10 +209,10 @@ fn a_load_that_is_given_up_or_meets_a_full_disk_frees_its_data_files() {
     let dir = fast_dir();
     let disk = Disk::open(dir.path());
     (1..=3).for_each(|shard| drop(disk.tree(group(shard))));
-    disk.stage(group(1), true).expect("staged");
-    disk.pinned(group(2), true).expect("pinned");
+    disk.stage(group(1)).expect("staged");
+    disk.pinned(group(2)).expect("pinned");
     disk.fs.inject(Fault::new(OpKind::Write, io::ErrorKind::StorageFull).on("rows").skip(1).times(1));
-    let refusals = [(); 2].map(|()| disk.stage(group(3), true).map(drop).map_err(|error| error.code()));
+    let refusals = [(); 2].map(|()| disk.stage(group(3)).map(drop).map_err(|error| error.code()));
     assert_eq!(refusals, [Err(ErrorCode::DiskFull), Err(ErrorCode::NotFound)]);
     assert_eq!(disk.count("engine/data"), 5);
     disk.remove_all().expect("removed");
@@ -207,7 +225,7 @@ fn a_load_is_neither_pinned_nor_installed_by_another_replica_of_its_shard() {
     let dir = fast_dir();
     let (disk, successor) = (Disk::open(dir.path()), GroupId { replica: ReplicaId(8), ..group(1) });
     let (_first, tree) = (disk.tree(group(1)), disk.tree(successor));
-    let load = disk.pinned(group(1), true).expect("pinned");
+    let load = disk.pinned(group(1)).expect("pinned");
     assert_eq!(disk.staging.pin(successor, &load).map_err(|error| error.code()), Err(ErrorCode::NotFound));
     assert!(disk.install(successor, load).is_err() && tree.applied().log_id.is_none());
 }
@@ -218,7 +236,7 @@ fn corrupted_files_install_nothing() {
         let dir = fast_dir();
         let disk = Disk::open(dir.path());
         disk.tree(group(1));
-        let load = disk.pinned(group(1), true).expect("pinned");
+        let load = disk.pinned(group(1)).expect("pinned");
         disk.fs.flip(&dir.path().join("bulk/1-1").join(file), offset, 1).expect("flipped");
         let disk = disk.after_power_failure(1);
         assert!(disk.install(group(1), load).is_err(), "{file}");
@@ -232,7 +250,7 @@ fn the_staged_format_is_that_of_the_golden_files() {
     let dir = fast_dir();
     let disk = Disk::open(dir.path());
     disk.tree(group(1));
-    disk.pinned(group(1), true).expect("pinned");
+    disk.pinned(group(1)).expect("pinned");
     for file in ["rows", "seal"] {
         let bytes = undb_vfs::read_file(&disk.fs, &dir.path().join("bulk/1-1").join(file)).expect("read");
         let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
@@ -252,22 +270,21 @@ fn a_load_whose_write_stalls_holds_up_no_other() {
     (1..=2).for_each(|shard| drop(disk.tree(group(shard))));
     let stalled = disk.staging.contents_for_part(Name { shard: 1, load_id: 1 }, 0).expect("listed");
     let _writing = stalled.lock();
-    let load = disk.pinned(group(2), true).expect("pinned");
+    let load = disk.pinned(group(2)).expect("pinned");
     disk.install(group(2), load).expect("installed");
     assert_eq!(disk.staging.all().len(), 2);
 }
 
 #[test]
 fn loads_of_several_shards_are_not_promised_the_same_room() {
-    // An install needs 1,632 bytes for the index and the small values, and 6,000 more if it writes the large ones.
-    for (may_separate, for_one) in [(true, 2000), (false, 8000)] {
-        let dir = fast_dir();
-        let disk = Disk::open(dir.path());
-        (1..=2).for_each(|shard| drop(disk.tree(group(shard))));
-        let pin = |shard| disk.pinned(group(shard), may_separate).map(drop).map_err(|error| error.code());
-        disk.gate.measured(&[(Measured { capacity: 100_000, free: for_one }, 0)]);
-        assert_eq!([pin(1), pin(2), pin(1)], [Ok(()), Err(ErrorCode::ServerBusy), Ok(())]);
-        disk.gate.measured(&[(Measured { capacity: 100_000, free: 2 * for_one }, 0)]);
-        assert_eq!(pin(2), Ok(()));
-    }
+    // An install needs 1,632 bytes for the index and the small values.
+    let for_one = 2000;
+    let dir = fast_dir();
+    let disk = Disk::open(dir.path());
+    (1..=2).for_each(|shard| drop(disk.tree(group(shard))));
+    let pin = |shard| disk.pinned(group(shard)).map(drop).map_err(|error| error.code());
+    disk.gate.measured(&[(Measured { capacity: 100_000, free: for_one }, 0)]);
+    assert_eq!([pin(1), pin(2), pin(1)], [Ok(()), Err(ErrorCode::ServerBusy), Ok(())]);
+    disk.gate.measured(&[(Measured { capacity: 100_000, free: 2 * for_one }, 0)]);
+    assert_eq!(pin(2), Ok(()));
 }

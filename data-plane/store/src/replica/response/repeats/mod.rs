@@ -17,7 +17,6 @@ use crate::replica::read::stale::Freshness;
 use crate::replica::registry::ReplicaRegistry;
 use crate::replica::site::reports_positions;
 use crate::replica::write::respond_with;
-use crate::storage::level::Level;
 use large_answers::LargeAnswers;
 use parking_lot::Mutex;
 use prost::Message;
@@ -53,7 +52,6 @@ pub(crate) struct Repeatable {
 /// Finds the first answers of repeated writes.
 pub struct Repeats {
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub intake: Arc<Intake>,
     pub replicas: Arc<ReplicaRegistry>,
     /// Leaf lock.
@@ -127,7 +125,7 @@ impl Repeatable {
             other => other.as_ref().err(),
         };
         match timeout_at(halfway(self.deadline), self.look_up(repeats, open)).await.ok().flatten() {
-            Some(Some(outcome)) => self.answer_with(repeats, open, outcome),
+            Some(Some(outcome)) => self.answer_with(open, outcome),
             Some(None) if is_current => refusal,
             // Clients do not retry this refusal. The same holds for DISK_FULL, but a leader with a full disk may never become current.
             _ if error.is_some_and(|error| error.code() == ErrorCode::TableFull) => Err(busy(
@@ -152,11 +150,11 @@ impl Repeatable {
         tokio::task::spawn_blocking(look_up).await.ok()?.ok()
     }
 
-    fn answer_with(&self, repeats: &Repeats, open: &Arc<Open>, outcome: Outcome) -> Answer {
+    fn answer_with(&self, open: &Arc<Open>, outcome: Outcome) -> Answer {
         if self.is_commit {
             return commit_to_wire(outcome).map(Response::Commit);
         }
-        let linked = reports_positions(&repeats.level, open).then(|| Arc::downgrade(open));
+        let linked = reports_positions(open).then(|| Arc::downgrade(open));
         respond_with(linked.as_ref(), outcome, self.omits_versions)
     }
 }

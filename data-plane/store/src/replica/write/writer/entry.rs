@@ -98,7 +98,7 @@ impl Writer {
         let header = EntryHeader {
             now_ms: callers.iter().map(|proposal| proposal.after_ms).fold(inner.host.now_ms(), u64::max),
             default_ttl_ms: inner.options.lock().ttl_ms_or(inner.first_ttl_ms),
-            sets_joint_positions: inner.level.allows(undb_types::Feature::JointPositions),
+            sets_joint_positions: true,
         };
         let payload = encode(header, &commands);
         let (bytes, memory) = (payload.len() as u64, inner.budget.nothing());
