@@ -10,7 +10,6 @@
 //! A StoreCluster's `engine.memory` becomes `engine.memory_bytes`, capped at 70% of the limit, and the store still scales it
 //! down if it does not fit.
 
-pub mod releases;
 pub mod settings;
 
 use crate::store_cluster::build::{POD_DIR, ZONE_FILE};
@@ -66,7 +65,7 @@ pub struct Tuning {
     /// Seconds of silence until its replicas are made again elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub down_seconds: Option<u32>,
-    /// Its processes share the tables. They begin to once the cluster's level allows it.
+    /// Its processes share the tables.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shares_work: bool,
     /// A test setting: the gate answers yes to everything.

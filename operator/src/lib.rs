@@ -6,8 +6,7 @@
 //! Never: stops, drains or removes a Pod unless the control plane's gate granted it.
 //!
 //! What restarts a store or a metadata member is a hash of what users set, never what a new operator renders
-//! differently. The Pods of the other roles roll with their templates, so new defaults wait for their next restart
-//! (`workload::PodDefaults`).
+//! differently. The Pods of the other roles roll with their templates.
 //!
 //! A ControlPlane that is made again over the same volumes is the same cluster. So its keys, its token and
 //! the cluster's id (`NAME-identity`) have no owner, unless `whenDeleted: Delete`. A Pod of metadata whose

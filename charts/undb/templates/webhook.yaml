@@ -76,7 +76,6 @@ webhooks:
       - name: has-settings
         expression: >-
           'settings' in object.spec ||
-          ('engine' in object.spec && 'spaceAmplificationMax' in object.spec.engine) ||
           ['metadata', 'control', 'access', 'planner', 'link', 'routing', 'proxy', 'graph'].exists(
           role, role in object.spec && 'settings' in object.spec[role])
 ---

@@ -18,7 +18,6 @@ use kube::runtime::watcher;
 use undb_crd::{AccessPolicy, DeclaredStatus, Tenant, TenantStatus};
 use undb_sdk::ErrorCode;
 use undb_spec::{ControlPlaneRef, Manifest, Object, TenantResources};
-use undb_types::Feature;
 
 impl Finalized for Tenant {
     const FINALIZER: &'static str = "undb.io/tenant";
@@ -72,11 +71,9 @@ impl Declared for Tenant {
         if let Ok(used) = serde_json::from_value::<TenantResources>(shown["status"]["used"].clone()) {
             return Ok(Some(used));
         }
-        // An older control plane saves the fields without enforcing them, and reports no use.
-        let level = Feature::TenantQuotas.level();
-        let message = format!(
-            "spec.limits and spec.defaultQuota are not enforced below cluster level {level}; finish the upgrade"
-        );
+        // Teams may change their quotas only under limits that are in force.
+        let message =
+            "the database does not enforce spec.limits and spec.defaultQuota yet; finish its upgrade".into();
         Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message }.into())
     }
 

@@ -160,7 +160,7 @@ pub fn defaults(role: Role) -> BTreeMap<String, Value> {
     all
 }
 
-pub(super) fn flatten(settings: &Map<String, Value>) -> BTreeMap<String, Value> {
+fn flatten(settings: &Map<String, Value>) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     for (name, value) in settings {
         match value {
@@ -183,7 +183,7 @@ pub(super) fn overlay(fields: &mut Value, settings: &ServerSettings) {
 }
 
 /// The field of a resource that holds the settings of a role.
-pub(super) fn field_of(role: Role) -> String {
+fn field_of(role: Role) -> String {
     match role {
         Role::Store => "spec.settings".into(),
         Role::Meta => "spec.metadata.settings".into(),

@@ -17,6 +17,7 @@ pub(super) struct Asked {
     pub problems: Vec<HealthProblem>,
     /// The verdict's warnings. An older release, which sends no version, has none and accepts none.
     pub warnings: Option<Vec<String>>,
+    pub level: Option<u32>,
     /// Why the cluster is below the level of the build of cluster control, if it is or if that is unknown.
     pub level_pending: Option<String>,
     /// What the leader of metadata says.
@@ -63,6 +64,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
                 mode,
                 problems: status.causes,
                 warnings: (!status.version.is_empty()).then_some(status.warnings),
+                level: Some(status.level),
                 level_pending,
                 of_leader,
             }
@@ -74,6 +76,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
 impl Asked {
     pub fn nobody(why: String) -> Self {
         Self {
+            level: None,
             level_pending: Some(format!("the cluster level is unknown: {why}")),
             answers: Err(why),
             leader: None,

@@ -94,7 +94,7 @@ pub fn template(
         pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role, cluster_id),
         store: None,
-        defaults: desired.defaults,
+        has_ipv6: desired.platform.has_ipv6,
     }
     .template()
     .map_err(|error| Error::invalid(error.path, error.problem))

@@ -6,9 +6,7 @@ use crate::config::{self, Place, Tuning};
 use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
 use crate::store_cluster::keys;
-use crate::workload::{
-    ANNOTATION_RESTART, Instance, Platform, PodDefaults, Restart, Role, names, restart_hash,
-};
+use crate::workload::{ANNOTATION_RESTART, Instance, Platform, Restart, Role, names, restart_hash};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
 use serde::Serialize;
@@ -40,7 +38,6 @@ pub struct Desired {
     pub members: u32,
     /// The state of `spec.databaseImage`, with any change of that field.
     pub upgrade: Option<UpgradeStatus>,
-    pub defaults: PodDefaults,
     /// The server settings of the roles that have any.
     settings: BTreeMap<Role, ServerSettings>,
     /// What users and tests set of cluster control.
@@ -121,7 +118,6 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         declares_plaintext: true,
         members: resize::member_count(parent),
         upgrade,
-        defaults: PodDefaults::Current { has_ipv6: false },
         settings,
         tuning: Tuning {
             balance_replicas: spec.tuning.balance_replicas,
@@ -171,9 +167,8 @@ impl Desired {
     /// Returns the same with the defaults that the Pods of a role without data get, given their existing template.
     pub fn for_workload(&self, role: Role, existing: Option<&PodTemplateSpec>) -> Self {
         let hash = self.template_hash(role, "");
-        let defaults = PodDefaults::of(existing, &hash, self.platform.has_ipv6);
         let declares_plaintext = crate::workload::can_declare_plaintext(existing, &hash);
-        Self { defaults, declares_plaintext, ..self.clone() }
+        Self { declares_plaintext, ..self.clone() }
     }
 
     /// Where a role finds the others.
@@ -183,7 +178,7 @@ impl Desired {
             control_plane: &self.instance.control_plane,
             members: self.members,
             has_tls: self.has_tls,
-            has_ipv6: self.defaults.has_ipv6(),
+            has_ipv6: self.platform.has_ipv6,
             settings: self.settings.get(&role),
         }
     }

@@ -25,8 +25,7 @@ use crate::read::{self, Named};
 use crate::scope::Scope;
 use crate::telemetry;
 use crate::workload::{
-    LABEL_COMPONENT, LABEL_CONTROL_PLANE, PodDefaults, Progress, Role, kubelet_trouble, labels, names,
-    progress, refusal,
+    LABEL_COMPONENT, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, labels, names, progress, refusal,
 };
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Service};
@@ -131,7 +130,6 @@ impl Reconcile for ControlPlanes {
         let mut desired = resolve(&subject.object, &settings.image, gate)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
         desired.platform = settings.platform.clone();
-        desired.defaults = PodDefaults::Current { has_ipv6: settings.platform.has_ipv6 };
         Ok(desired)
     }
 
@@ -406,9 +404,13 @@ fn advance_upgrade(seen: &Seen<'_, ControlPlanes>, plan: &Plan) -> Option<Upgrad
     let (spec, observed, state) = (&seen.subject.object.spec, seen.observed, seen.desired.upgrade.clone()?);
     let name = &seen.subject.name;
     let is_done = seen.desired.image == state.image && plan.is_access_due && plan.of_access.is_done;
+    let progress = || match &plan.next {
+        Next::Roll(Step::Wait { reason: upgrade::LEVEL_TOO_LOW, message }) => message.clone(),
+        _ => format!("ControlPlane {name} is being updated"),
+    };
     let pending = Pending {
         control_plane: followers::pinned(upgrade::CONTROL_PLANE, name, spec.image.as_deref(), &state)
-            .or_else(|| (!is_done).then(|| format!("ControlPlane {name} is being updated"))),
+            .or_else(|| (!is_done).then(progress)),
         store_clusters: observed.followers.store_clusters.clone(),
         routers: observed.followers.routers.clone(),
         level: observed.asked.level_pending.clone(),
@@ -446,6 +448,11 @@ fn next(parent: &ControlPlane, desired: &Desired, observed: &Observed, wanted: &
     // Nobody is restarted while a member is being replaced, added or removed.
     if !candidates.is_empty() {
         return Next::Replace(candidates);
+    }
+    let has_new_image = images(desired, &observed.pods).iter().flatten().any(|image| *image != desired.image);
+    let level = observed.asked.level.filter(|_| has_new_image);
+    if let Some(message) = level.and_then(|level| upgrade::refuse_roll(level, desired.upgrade.as_ref())) {
+        return Next::Roll(Step::Wait { reason: upgrade::LEVEL_TOO_LOW, message });
     }
     let roll = claims::unless_deleted(roll::next(members, wanted, &observed.asked.answers), &observed.claims);
     match resize::next(parent, desired, members, group, &observed.leftovers) {

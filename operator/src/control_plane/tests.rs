@@ -40,7 +40,11 @@ fn world(spec: Value) -> World {
     let control = FakeControl::default();
     control.with(|state| {
         let meta = v1::MetaStatusResponse { leader_member_id: 3, ..Default::default() };
-        state.status = v1::StatusResponse { meta: Some(meta), ..Default::default() };
+        state.status = v1::StatusResponse {
+            meta: Some(meta),
+            level: undb_types::MIN_SERVING_LEVEL,
+            ..Default::default()
+        };
     });
     let settings = Settings { image: "undb:1".into(), namespace: "ops".into(), ..Settings::default() };
     let ctx = Ctx::new(client, settings, Arc::new(control.clone()));

@@ -11,10 +11,14 @@
 
 use crate::error::{Error, Result};
 use undb_crd::{ControlPlane, UpgradeStatus};
+use undb_types::MIN_SERVING_LEVEL;
 
 pub(crate) const CONTROL_PLANE: &str = "ControlPlane";
 pub(crate) const STORE_CLUSTER: &str = "StoreCluster";
 pub(crate) const ROUTER: &str = "Router";
+
+/// The reason of the ControlPlane's conditions while [`refuse_roll`] applies.
+pub(super) const LEVEL_TOO_LOW: &str = "LevelTooLow";
 
 const UPGRADING: &str = "Upgrading";
 const ROLLING_BACK: &str = "RollingBack";
@@ -42,7 +46,7 @@ pub(super) fn is_rollback(upgrade: &UpgradeStatus) -> bool {
 }
 
 /// Whether Pods are still changing their image.
-pub(crate) fn is_rolling(upgrade: &UpgradeStatus) -> bool {
+pub(super) fn is_rolling(upgrade: &UpgradeStatus) -> bool {
     [UPGRADING, ROLLING_BACK].contains(&upgrade.phase.as_str())
 }
 
@@ -96,6 +100,18 @@ pub(super) fn begin(parent: &ControlPlane) -> Result<Option<UpgradeStatus>> {
     upgrade.due_kinds = vec![order(&upgrade)[0].into()];
     upgrade.message = String::new();
     Ok(Some(upgrade))
+}
+
+/// Returns why no metadata member is restarted with a new image, which stops the whole upgrade before anything has changed.
+/// Stores of this version would wait for each other, while the gate lets only one wave of them restart.
+pub(super) fn refuse_roll(level: u32, upgrade: Option<&UpgradeStatus>) -> Option<String> {
+    (level < MIN_SERVING_LEVEL && !upgrade.is_some_and(is_rollback)).then(|| {
+        format!(
+            "the cluster is at level {level}, and a rolling upgrade needs level {MIN_SERVING_LEVEL}. Either set the \
+             previous image again, upgrade to version 0.1.2 with that version's operator, and finalize; or upgrade \
+             with a full stop, as docs/operate/upgrades/below-level-5.md describes"
+        )
+    })
 }
 
 /// Returns the state for the next pass.

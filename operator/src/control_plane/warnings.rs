@@ -1,7 +1,6 @@
 //! Adds the dangers that only Kubernetes knows to the warnings of the health verdict.
 
 use super::followers;
-use crate::config::releases::{has_image_of, unknown_at};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
 use crate::driver::Subject;
@@ -13,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kube::api::{DynamicObject, ListParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use undb_crd::{ControlPlane, Router, StoreCluster};
+use undb_crd::{ControlPlane, StoreCluster};
 
 /// Tells these warnings from the verdict's others.
 const PREFIX: &str = "Kubernetes: ";
@@ -30,44 +29,13 @@ pub(super) async fn report(
 ) -> Result<()> {
     let unnamed = read::control_plane(ctx, &subject.namespace, None).await?.name_any();
     let clusters = followers::list::<StoreCluster>(ctx, subject, &unnamed).await?;
-    let routers = followers::list::<Router>(ctx, subject, &unnamed).await?;
-    let found = [
-        deleted_claims(subject, &clusters, claims),
-        metadata_zone(ctx, pods).await?,
-        ignored_setting(subject, control, &clusters, &routers).await?,
-    ];
+    let found = [deleted_claims(subject, &clusters, claims), metadata_zone(ctx, pods).await?];
     let warnings: Vec<String> = found.into_iter().flatten().map(|text| format!("{PREFIX}{text}")).collect();
     if shown.iter().filter(|line| line.starts_with(PREFIX)).eq(warnings.iter()) {
         return Ok(());
     }
     let object = json!({"kind": "PlatformReport", "metadata": {"name": "kubernetes"}, "warnings": warnings});
     control.apply(object.to_string()).await.map(drop)
-}
-
-/// Names the first setting that the database's image is too old to know.
-async fn ignored_setting(
-    subject: &Subject<ControlPlane>,
-    control: &dyn ControlApi,
-    clusters: &[DynamicObject],
-    routers: &[DynamicObject],
-) -> Result<Option<String>> {
-    let own = json!(subject.object);
-    let mut resources = vec![(format!("ControlPlane {}", subject.name), &own)];
-    for (kind, objects) in [("StoreCluster", clusters), ("Router", routers)] {
-        resources
-            .extend(objects.iter().map(|object| (format!("{kind} {}", object.name_any()), &object.data)));
-    }
-    resources.retain(|(_, found)| {
-        has_image_of(found, &subject.object) && !unknown_at(0, &found["spec"]).is_empty()
-    });
-    if resources.is_empty() {
-        return Ok(None);
-    }
-    let level = control.status().await?.level_wanted;
-    Ok(resources.iter().find_map(|(name, found)| {
-        let field = unknown_at(level, &found["spec"]).into_iter().next()?;
-        Some(format!("{field} of {name} has no effect, because the image is too old; upgrade the database, or remove it"))
-    }))
 }
 
 fn deleted_claims(

@@ -8,7 +8,7 @@ use crate::store_cluster::build::{POD_DIR, ZONE_FILE, add_zone_file};
 use crate::store_cluster::desired::image;
 use crate::workload::names::{HTTP_SERVICE_PORT, RESP_SERVICE_PORT};
 use crate::workload::{
-    ANNOTATION_RESTART, Data, Instance, Platform, PodDefaults, Replicas, Restart, Role, RolePod, budget,
+    ANNOTATION_RESTART, Data, Instance, Platform, Replicas, Restart, Role, RolePod, budget,
     can_declare_plaintext, deployment, expose, labels, names, narrow, network_policy, restart_hash, selector,
 };
 use k8s_openapi::api::apps::v1::Deployment;
@@ -41,7 +41,6 @@ pub struct Desired {
     pub routing: Role,
     pub(super) pod_template: Option<Value>,
     pub(super) platform: Platform,
-    defaults: PodDefaults,
     /// The Pods can learn their zone after they have started.
     has_zone_file: bool,
     /// Pods that serve without TLS are told that this is intended.
@@ -114,7 +113,6 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         platform: Platform::default(),
-        defaults: PodDefaults::Current { has_ipv6: false },
         has_zone_file: false,
         declares_plaintext: true,
         routing_settings: spec.routing.settings.clone(),
@@ -158,9 +156,8 @@ fn json(resources: Option<&ResourcesSpec>) -> Option<Value> {
 impl Desired {
     /// Returns the same with the defaults that the Pods of a role get, given its existing Deployment.
     pub fn for_workload(&self, role: Role, existing: Option<&Deployment>) -> Self {
-        let mut desired = self.with_earlier_defaults();
+        let mut desired = self.clone();
         let template = existing.and_then(|found| Some(&found.spec.as_ref()?.template));
-        desired.defaults = PodDefaults::of(template, &desired.template_hash(role), self.platform.has_ipv6);
         desired.has_zone_file = role == Role::Proxy
             && !desired.proxy.settings.0.contains_key("zone")
             && template.is_none_or(|found| super::zone::can_mount_file(found, &desired.template_hash(role)));
@@ -173,10 +170,6 @@ impl Desired {
         self.proxies(role).map(|proxies| proxies.client_tls == ClientTls::Required)
     }
 
-    pub(super) fn with_earlier_defaults(&self) -> Self {
-        Self { defaults: PodDefaults::Earlier, ..self.clone() }
-    }
-
     fn settings(&self, role: Role) -> &ServerSettings {
         self.proxies(role).map_or(&self.routing_settings, |proxies| &proxies.settings)
     }
@@ -184,7 +177,7 @@ impl Desired {
     /// The configuration file of a role.
     pub fn config(&self, role: Role) -> String {
         let mut settings = self.settings(role).clone();
-        if role == Role::Proxy && self.defaults != PodDefaults::Earlier {
+        if role == Role::Proxy {
             settings.0.entry("zone").or_insert_with(|| "${POD_ZONE}".into());
         }
         if self.has_zone_file {
@@ -195,7 +188,7 @@ impl Desired {
             control_plane: &self.instance.control_plane,
             members: self.members,
             has_tls: self.has_tls,
-            has_ipv6: self.defaults.has_ipv6(),
+            has_ipv6: self.platform.has_ipv6,
             settings: Some(&settings),
         };
         let group = self.has_tenants().then_some(self.instance.name.as_str());
@@ -245,11 +238,7 @@ impl Desired {
             settings: Settings {
                 control_plane: &self.instance.control_plane,
                 // Proxies do not connect to the members, so their clients need not reconnect when the number changes.
-                members: if role.is_proxy() && self.defaults != PodDefaults::Earlier {
-                    0
-                } else {
-                    self.members
-                },
+                members: if role.is_proxy() { 0 } else { self.members },
                 tables: proxies.map(|proxies| &proxies.tables[..]).filter(|tables| !tables.is_empty()),
                 client_tls: proxies.is_some_and(|proxies| proxies.client_tls == ClientTls::Required),
                 restarted_at: self.restarted_at.as_deref(),
@@ -279,7 +268,7 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role),
         store: None,
-        defaults: desired.defaults,
+        has_ipv6: desired.platform.has_ipv6,
     };
     let mut template = template.template().map_err(|error| Error::invalid(error.path, error.problem))?;
     if role.is_proxy() {

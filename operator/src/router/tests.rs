@@ -365,25 +365,11 @@ async fn a_router_takes_the_image_of_an_upgrade_when_its_turn_comes() {
 }
 
 #[tokio::test]
-async fn the_pods_of_an_earlier_operator_get_the_new_defaults_only_with_their_next_restart() {
-    use crate::workload::Role;
+async fn proxies_get_a_liveness_probe_requests_their_zone_and_ipv6_by_default() {
     let mut world = world(Some(json!({})), json!({}));
     let mut ctx = Ctx::clone(&world.ctx);
     ctx.settings.platform.has_ipv6 = true;
     world.ctx = Arc::new(ctx);
-    let control_plane = world.server.get("controlplanes.undb.io", NS, "undb").expect("there");
-    let control_plane = serde_json::from_value(control_plane).expect("a ControlPlane");
-    let earlier =
-        super::build::resolve(&world.parent(), &control_plane, "").expect("resolved").with_earlier_defaults();
-    let config =
-        crate::config::config_map(&earlier.instance, Role::Proxy, &earlier.config(Role::Proxy), None);
-    let name = config.metadata.name.expect("a name");
-    let made =
-        json!(super::build::pods(&world.parent(), &earlier, Role::Proxy, &name).expect("a Deployment"));
-    world.server.put("deployments.apps", made.clone());
-    assert_eq!(world.proxy_template().await, made["spec"]["template"]);
-
-    world.server.change(CRD, NS, "edge", |object| object["spec"]["image"] = json!("undb:8"));
     let pod = world.proxy_template().await["spec"].clone();
     let container = &pod["containers"][0];
     assert!(

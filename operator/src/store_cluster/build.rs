@@ -7,7 +7,7 @@ use super::{keys, volumes};
 use crate::apply::owner_reference;
 use crate::error::{Error, Result};
 use crate::fence;
-use crate::workload::{Data, LABEL_STORE, PodDefaults, Role, RolePod, names, selector};
+use crate::workload::{Data, LABEL_STORE, Role, RolePod, names, selector};
 use k8s_openapi::api::core::v1::{
     Affinity, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ObjectFieldSelector, PersistentVolumeClaim,
     Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, Volume, VolumeMount,
@@ -126,7 +126,7 @@ pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_
         pod_template: desired.pod_template.as_ref(),
         template_hash: &desired.template_hash,
         store: Some(&name),
-        defaults: PodDefaults::Current { has_ipv6: desired.has_ipv6 },
+        has_ipv6: desired.has_ipv6,
     };
     let template = role_pod.template().map_err(|e| Error::invalid(e.path, e.problem))?;
     let mut metadata = template.metadata.unwrap_or_default();

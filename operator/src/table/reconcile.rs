@@ -23,7 +23,6 @@ use std::time::Duration;
 use undb_crd::{Table, TableSpec, TableStatus};
 use undb_sdk::ErrorCode;
 use undb_spec::{DeletionPolicy, TEAM_NAMESPACE};
-use undb_types::Feature;
 
 /// What a pass knows before it asks the control plane.
 pub struct Observed {
@@ -333,13 +332,6 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
     } else if table.status.as_ref().is_some_and(|status| status.table_id.is_some()) {
         // The operator cannot tell a deletion from a loss of metadata that it has not observed.
         return Err(Error::TableLost(name.clone()));
-    } else if table.spec.literal_keys == Some(true) {
-        // An older control plane would accept the field, and create the table with hash tags.
-        let level = control.status().await?.level;
-        if level < Feature::LiteralKeys.level() {
-            let message = Feature::LiteralKeys.refusal("spec.literalKeys", level);
-            return Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message }.into());
-        }
     }
     match grant {
         Some(grant) if is_new => grant.create_table(ctx, control, table, seen.desired).await?,

@@ -29,8 +29,6 @@ use undb_spec::{QuotaSpec, TenantResources, matches_table};
 
 /// How long a cached directory may be used to skip passes.
 const TRUSTED_MS: u64 = 15_000;
-/// Below this cluster level, the control plane may change an existing table when it is asked only to create one.
-const CREATE_ONLY_LEVEL: u32 = 4;
 
 /// Returns the namespace of a Table whose database is in another namespace.
 pub fn namespace_of(table: &Table) -> Option<&str> {
@@ -172,10 +170,6 @@ impl Grant {
         if let Some(tenant) = &self.pending_tenant {
             let remedy = "the table is created once the control plane has accepted that Tenant".into();
             return Err(Error::Missing { what: "the current spec of Tenant", name: tenant.clone(), remedy });
-        }
-        if control.status().await?.level < CREATE_ONLY_LEVEL {
-            let message = "this database is too old for Tables in other namespaces; ask its administrator to upgrade it";
-            return Err(Error::TableRefused { reason: "DatabaseTooOld", message: message.into() });
         }
         let outcome = control.create_table(wanted.to_owned()).await?;
         declared::report(ctx, table, &outcome).await;

@@ -90,16 +90,6 @@ async fn a_table_that_did_not_come_back_with_metadata_is_not_made_anew() {
 }
 
 #[tokio::test]
-async fn literal_keys_are_not_requested_from_a_control_plane_that_would_ignore_them() {
-    let world = world(json!({"literalKeys": true}));
-    for (level, is_applied) in [(3, false), (4, true)] {
-        world.control.with(|state| (state.objects, state.status.level) = (Vec::new(), level));
-        let _refused_below_level_4 = world.pass().await;
-        assert_eq!(world.calls().iter().any(|call| call.starts_with("apply")), is_applied, "level {level}");
-    }
-}
-
-#[tokio::test]
 async fn a_table_is_applied_and_its_state_reported() {
     let world = world(json!({"replication": {"factor": 3}}));
     world.pass().await.expect("a pass");

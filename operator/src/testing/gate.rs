@@ -208,7 +208,12 @@ impl ControlApi for Connected {
                 leaders: s.leaders.into(),
                 ..Default::default()
             });
-            Ok(v1::StatusResponse { stores: stores.collect(), healthy: true, ..Default::default() })
+            Ok(v1::StatusResponse {
+                stores: stores.collect(),
+                healthy: true,
+                level: undb_types::LEVEL,
+                ..Default::default()
+            })
         })
         .await
     }

@@ -104,12 +104,9 @@ async fn review_object(ctx: &Ctx, body: &[u8]) -> Option<Value> {
     let request = &review["request"];
     let mut response = json!({"uid": request["uid"], "allowed": true});
     if request["kind"]["group"] == "undb.io" {
-        match Box::pin(settings::review(ctx, request)).await {
-            Ok(warnings) => response["warnings"] = json!(warnings),
-            Err(error) => {
-                response["allowed"] = json!(false);
-                response["status"] = json!({"code": 400, "message": error.to_string()});
-            }
+        if let Err(error) = settings::review(request) {
+            response["allowed"] = json!(false);
+            response["status"] = json!({"code": 400, "message": error.to_string()});
         }
     } else if request["kind"]["kind"] == "Binding" {
         match zone::patch(ctx, request["namespace"].as_str()?, &request["object"]).await {

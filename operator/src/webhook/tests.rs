@@ -563,29 +563,6 @@ async fn a_store_whose_next_pod_could_not_be_created_is_not_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_setting_is_checked_against_the_image_of_the_database() {
-    let world = world();
-    let control_plane = json!({"apiVersion": "undb.io/v1alpha1", "kind": "ControlPlane",
-        "metadata": {"name": "undb", "namespace": NS}, "spec": {}, "status": {"image": "undb:4"}});
-    world.server.put("controlplanes.undb.io", control_plane);
-    world.control.with(|state| (state.status.level, state.status.level_wanted) = (4, 4));
-    let review = async |object: &Value, old: &Value| {
-        let request =
-            json!({"kind": {"kind": "Router"}, "namespace": NS, "object": object, "oldObject": old});
-        Box::pin(settings::review(&world.ctx, &request)).await
-    };
-    let router = json!({"spec": {"proxy": {"settings": {"client_token_may_purge": true}}}});
-    let refusal = review(&router, &Value::Null).await.expect_err("too new").to_string();
-    assert!(refusal.contains("spec.proxy.settings.client_token_may_purge: is newer"), "{refusal}");
-    assert!(review(&router, &router).await.is_ok(), "a resource that has the setting can still change");
-    let mut upgraded = router.clone();
-    upgraded["spec"]["image"] = json!("undb:5");
-    assert_eq!(review(&upgraded, &Value::Null).await.expect("another image").len(), 1);
-    world.control.with(|state| state.status.level_wanted = 5);
-    assert!(review(&router, &Value::Null).await.expect("a newer image").is_empty());
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_gate_decides_for_as_long_as_the_budget_is_permissive() {
     let world = world();
     let budget = serde_json::from_value(world.server.get(PDBS, NS, POD).expect("there")).expect("a budget");

@@ -1,7 +1,4 @@
-//! What a Pod gets without being asked: resource requests, a liveness probe, IPv6 listeners and a proxy's zone.
-//!
-//! Kubernetes restarts the Pods of a Deployment for any change of its template. A workload that an earlier operator
-//! created therefore keeps its earlier defaults until the user changes something that restarts it anyway.
+//! What a Pod gets without being asked: resource requests and IPv6 listeners.
 //!
 //! ## Resource requests
 //!
@@ -15,36 +12,9 @@
 //! | Metadata members, proxies, graph proxies, link processes, and backup and restore Jobs | 50m | 128Mi |
 //! | Control, access, routing and planner | 10m | 64Mi |
 
-use super::{ANNOTATION_TEMPLATE_HASH, CONTAINER, Role};
+use super::{ANNOTATION_TEMPLATE_HASH, Role};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-
-/// Which defaults the Pods of a workload have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PodDefaults {
-    /// No requests, no liveness probe, no zone, and only IPv4.
-    Earlier,
-    Current {
-        has_ipv6: bool,
-    },
-}
-
-impl PodDefaults {
-    /// Chooses for a role that keeps no data. `hash` is the wanted `restart_hash`.
-    pub fn of(existing: Option<&PodTemplateSpec>, hash: &str, has_ipv6: bool) -> Self {
-        let is_earlier = |template: &PodTemplateSpec| {
-            let annotations = template.metadata.as_ref()?.annotations.as_ref()?;
-            let own =
-                template.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)?;
-            Some(own.liveness_probe.is_none() && annotations.get(ANNOTATION_TEMPLATE_HASH)? == hash)
-        };
-        if existing.and_then(is_earlier) == Some(true) { Self::Earlier } else { Self::Current { has_ipv6 } }
-    }
-
-    pub fn has_ipv6(self) -> bool {
-        self == Self::Current { has_ipv6: true }
-    }
-}
 
 /// The variable with which a role may listen without TLS.
 pub(super) const ALLOW_PLAINTEXT: &str = "UNDB_ALLOW_PLAINTEXT";

@@ -33,7 +33,7 @@ mod quantity;
 mod secrets;
 mod service;
 
-pub use defaults::{PodDefaults, can_declare_plaintext, listen_address, with_default_requests};
+pub use defaults::{can_declare_plaintext, listen_address, with_default_requests};
 pub use deployment::{Progress, Replicas, deployment, progress, refusal};
 pub use hash::{Restart, restart_hash};
 pub use merge::{TemplateError, merge, parse_resources};

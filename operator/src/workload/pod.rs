@@ -2,7 +2,7 @@
 
 use super::merge::{TemplateError, merge, parse_resources};
 use super::names::{self, ADMIN_PORT, HTTP_PORT, Instance, Role, labels};
-use super::{ANNOTATION_TEMPLATE_HASH, LABEL_STORE, PodDefaults, listen_address, with_default_requests};
+use super::{ANNOTATION_TEMPLATE_HASH, LABEL_STORE, listen_address, with_default_requests};
 use crate::store_cluster::observe::ZONE;
 use k8s_openapi::api::core::v1::{
     Capabilities, ConfigMapProjection, Container, ContainerPort, EmptyDirVolumeSource, EnvVar, EnvVarSource,
@@ -77,7 +77,7 @@ pub struct RolePod<'a> {
     pub template_hash: &'a str,
     /// The Store that it belongs to, if it is one.
     pub store: Option<&'a str>,
-    pub defaults: PodDefaults,
+    pub has_ipv6: bool,
 }
 
 impl RolePod<'_> {
@@ -135,7 +135,6 @@ impl RolePod<'_> {
         // A Service sends new connections for some moments after a Pod began to end. Stores and metadata are
         // dialled by name, and need the time to hand their leaders over.
         let draining = !matches!(self.role, Role::Store | Role::Meta);
-        let is_current = self.defaults != PodDefaults::Earlier;
         let resources = self.resources.map(parse_resources).transpose()?;
         // Only a process that has not answered at all for two minutes is restarted.
         let liveness =
@@ -149,13 +148,8 @@ impl RolePod<'_> {
             startup_probe: Some(probe("/healthz", Probing { period: 2, failures: 150 })),
             readiness_probe: Some(probe("/readyz", Probing { period: 2, failures: 2 })),
             lifecycle: draining.then(|| sleep_before_stop(DEREGISTER_SECONDS)),
-            liveness_probe: (is_current && !matches!(self.role, Role::Store | Role::Meta))
-                .then_some(liveness),
-            resources: if is_current {
-                Some(with_default_requests(resources, Some(self.role)))
-            } else {
-                resources
-            },
+            liveness_probe: (!matches!(self.role, Role::Store | Role::Meta)).then_some(liveness),
+            resources: Some(with_default_requests(resources, Some(self.role))),
             security_context: Some(SecurityContext {
                 allow_privilege_escalation: Some(false),
                 read_only_root_filesystem: Some(true),
@@ -170,7 +164,7 @@ impl RolePod<'_> {
 
     fn arguments(&self) -> Vec<String> {
         let config = format!("{FILES_DIR}/config.toml");
-        let admin = listen_address(self.defaults.has_ipv6(), ADMIN_PORT);
+        let admin = listen_address(self.has_ipv6, ADMIN_PORT);
         let text =
             ["run", self.role.argument(), "--config", &config, "--admin", &admin, "--log-format", "json"];
         text.map(String::from).to_vec()
@@ -196,14 +190,12 @@ impl RolePod<'_> {
         if self.role == Role::Meta {
             env.push(field("POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"));
         }
-        if self.defaults != PodDefaults::Earlier {
-            // Cluster control warns when one node holds a majority of a shard or of the metadata members.
-            env.push(field("UNDB_NODE", "spec.nodeName"));
-            // The operator retires only the roles whose processes report this.
-            let value = Some(super::FIELD_MANAGER.into());
-            env.push(EnvVar { name: "UNDB_MANAGED_BY".into(), value, ..EnvVar::default() });
-        }
-        if self.role == Role::Proxy && self.defaults != PodDefaults::Earlier {
+        // Cluster control warns when one node holds a majority of a shard or of the metadata members.
+        env.push(field("UNDB_NODE", "spec.nodeName"));
+        // The operator retires only the roles whose processes report this.
+        let value = Some(super::FIELD_MANAGER.into());
+        env.push(EnvVar { name: "UNDB_MANAGED_BY".into(), value, ..EnvVar::default() });
+        if self.role == Role::Proxy {
             // The webhook writes the annotation when the Pod gets its node. Without it, the variable is empty.
             env.push(field("POD_ZONE", &format!("metadata.annotations['{ZONE}']")));
         }

@@ -190,7 +190,12 @@ impl Loss {
         self.runs(0, "True");
         self.world.control.with(|state| {
             let meta = Some(v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() });
-            state.status = v1::StatusResponse { meta, mode: v1::Mode::Frozen as i32, ..Default::default() };
+            state.status = v1::StatusResponse {
+                meta,
+                level: undb_types::LEVEL,
+                mode: v1::Mode::Frozen as i32,
+                ..Default::default()
+            };
             (state.down, state.members) =
                 (false, vec![MetaMember { id: 7, address: address(0), ..Default::default() }]);
         });

@@ -89,15 +89,42 @@ async fn an_upgrade_goes_role_by_role_and_a_rollback_goes_back() {
 async fn finalizing_releases_the_level_and_ends_the_rollback() {
     let world = World::with_database().await;
     world.set("databaseImage", "undb:2").await;
-    world.control.with(|state| state.status.level_wanted = 1);
+    world.control.with(|state| state.status.level_wanted = undb_types::LEVEL);
     world.set("finalizedImage", "undb:2").await;
     assert_eq!((world.upgrade().phase.as_str(), world.holds_level()), ("Finalizing", false));
-    world.control.with(|state| state.status.level = 1);
+    world.control.with(|state| state.status.level = undb_types::LEVEL);
     world.pass().await;
     assert_eq!(world.upgrade().phase, "Complete");
     world.server.restore(CRD, NS, false);
     assert_eq!(world.set("databaseImage", "undb:1").await, [""; 0]);
     assert_eq!(world.condition("Stalled"), ("True".into(), "InvalidSpec".into()));
+}
+
+#[tokio::test]
+async fn a_cluster_below_the_serving_level_is_not_rolled_but_continues_after_a_full_stop() {
+    let world = World::with_database().await;
+    world.control.with(|state| state.status.level = undb_types::MIN_SERVING_LEVEL - 1);
+    let member_image = || {
+        world.server.get("pods", NS, "undb-meta-0").expect("there")["spec"]["containers"][0]["image"].clone()
+    };
+    // Only the members' template changes, which restarts nothing.
+    assert_eq!(world.set("databaseImage", "undb:2").await, ["meta"]);
+    assert_eq!((member_image(), world.condition("Reconciling").1), (json!("undb:1"), "LevelTooLow".into()));
+    let message = world.upgrade().message;
+    assert!(message.contains("version 0.1.2") && message.contains("full stop"), "{message}");
+    world.set("databaseImage", "undb:1").await;
+    assert_eq!(world.upgrade().phase, "Complete");
+
+    world.set("databaseImage", "undb:2").await;
+    for member in 0..3 {
+        let name = format!("undb-meta-{member}");
+        world.server.change("pods", NS, &name, |pod| {
+            pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        });
+        world.server.with(|cluster| cluster.finish_pod(NS, &name));
+    }
+    world.everything_runs();
+    assert_eq!(world.set("databaseImage", "undb:2").await, ["control", "access", "stores", "routers"]);
 }
 
 #[tokio::test]

@@ -53,18 +53,3 @@ async fn a_majority_in_one_of_several_zones_and_a_deleted_claim_are_warnings_of_
     let warnings = reported(&world).await.expect("a report");
     assert!(matches!(&warnings[..], [only] if only.contains("claim of StoreCluster main")), "{warnings:?}");
 }
-
-#[tokio::test]
-async fn a_setting_that_the_image_ignores_is_a_warning_of_the_verdict() {
-    let world = world(json!({}));
-    world.control.with(|state| (state.status.version, state.status.level_wanted) = ("1".into(), 4));
-    world.pass().await;
-    world.everything_runs();
-    let router = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Router",
-        "metadata": {"name": "edge", "namespace": NS}, "spec": {"proxy": {"settings": {"client_token_may_purge": true}}}});
-    world.server.put("routers.undb.io", router);
-    let warnings = reported(&world).await.expect("a report");
-    assert!(matches!(&warnings[..], [only] if only.contains("may_purge of Router edge")), "{warnings:?}");
-    world.control.with(|state| state.status.level_wanted = 5);
-    assert_eq!(reported(&world).await, Some(Vec::new()));
-}

@@ -73,7 +73,6 @@ impl World {
         );
         server.put(TENANTS, object("Tenant", DB, SHOP, json!({"tables": ["shop-*"]})));
         let (control, (client, link)) = (FakeControl::default(), server.client(DB));
-        control.with(|state| state.status.level = 4);
         let settings = Settings {
             namespace: DB.into(),
             watch_namespaces: vec![DB.into()],
