@@ -5,7 +5,7 @@ pub use undb_test_support::{TempDev as Dev, *};
 use undb_sdk::{Admin, Options, Table};
 
 /// The revision of the latest release.
-pub const LATEST_RELEASE: &str = "868feb2e";
+pub const LATEST_RELEASE: &str = "51b3e8f5";
 
 /// Creates a hash table with three replicas, and waits until each of its shards has a leader.
 pub async fn hash_table(options: &Options, name: &str, shards: u32) -> Result<Table> {

@@ -95,7 +95,7 @@ pub enum Case {
     Chaos,
     /// Runs transfers, write skew and phantoms through every interface while stores, the proxy and the control plane are killed. Checks the histories with Porcupine, that restores are consistent cuts, and how long locks outlive a killed store. Needs Go
     Transactions,
-    /// Holds a snapshot for ten minutes (--hold-seconds) under overwrites, garbage collection, splits and a table move. Checks its records and the disk bound, that an abandoned snapshot ends, and that the servers of UNDB_BEFORE_BIN refuse snapshots
+    /// Holds a snapshot for ten minutes (--hold-seconds) under overwrites, garbage collection, splits and a table move. Checks its records and the disk bound, and that an abandoned snapshot ends
     SnapshotHold,
     /// Kills a process with SIGKILL every 1-3 s under writes, with some shards quiescent. Checks that no acknowledged write is lost and the history is linearizable
     Kill9,
@@ -119,7 +119,7 @@ pub enum Case {
     LinkRecovery,
     /// Links, switches over and fails over 1,000 tables (17 times --seconds if that is below 60) with --all. Checks that a table that is still copying blocks no other
     LinkTables,
-    /// Upgrades the two sites of links from release b40cdce1 at different times, in both orders. Checks replication, switchovers, failovers and repairs at each stage
+    /// Upgrades the two sites of links from the latest release at different times, in both orders. Checks replication, switchovers, failovers and repairs at each stage
     LinkUpgrade,
     /// The conformance suite of the Rust, Go, Python and Java clients: a list of behaviours, then a shared workload while leaders and proxies are killed, shards split, the table moves and sites switch over (only the behaviours if --seconds is below 5). Needs Go, Python, Java and Maven
     Sdks,
@@ -171,7 +171,7 @@ pub enum Case {
     GraphTables,
     /// Has Prometheus scrape a cluster with the shipped rules, for about 10 minutes. Checks that a rolling update fires no alert, that faults page in time, and that every dashboard query returns data
     Monitoring,
-    /// Runs this version with release 868feb2e, and then with 4008654c (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
+    /// Runs this version with the latest release (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
     Upgrade,
     /// Kubernetes: runs `helm install` on an empty cluster, waits until it is ready, and runs `helm test`
     K8sInstall,

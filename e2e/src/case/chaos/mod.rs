@@ -45,12 +45,11 @@ use clap::builder::PossibleValuesParser;
 use fast_path::FastPath;
 use futures::FutureExt;
 use futures::future::try_join_all;
-use plan::{Operation, Plan, Round, TRANSACTIONS};
+use plan::{Plan, Round, TRANSACTIONS};
 use site::Site;
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
-use undb_types::Feature;
 use world::World;
 
 const CASE: &str = "chaos";
@@ -59,8 +58,6 @@ const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(300);
 /// A run has at least one round for this much of its duration, so that a slow machine tests no less than a fast one.
 const SECONDS_PER_ROUND: u64 = 30;
-/// Stores and proxies have heard of a new level after this long.
-const LEVEL_DELAY: Duration = Duration::from_secs(5);
 /// Added to the number of a round that is repeated, so that its tables get new names.
 const REPEATED_ROUND: usize = 1000;
 
@@ -76,7 +73,7 @@ pub struct Options {
     /// Make these occasional choices in the first round, whatever the seed and --without say
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = PossibleValuesParser::new(plan::occasional_names()))]
     with: Vec<String>,
-    /// Start with this older `undb` binary, and upgrade one site after the other
+    /// Start with this older `undb` binary of level 5 or above, and upgrade one site after the other
     #[arg(long, value_name = "FILE")]
     upgrade_from: Option<PathBuf>,
     /// Like --upgrade-from, with the latest release, which is built from the repository's history
@@ -165,7 +162,6 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         if let Some(tls) = &world.tls {
             try_join_all(world.sites.iter().map(|site| tls.await_renewal(site))).await?;
         }
-        start_transactions(world).await?;
     }
     conclude_transactions(world).boxed_local().await?;
     if has_large_commands {
@@ -182,21 +178,8 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
     ))
 }
 
-/// Notes when the level of every site allows transactions, and then starts their workload.
+/// Starts the workload of the transactions, if the plan has it.
 async fn start_transactions(world: &World) -> Result {
-    if world.has_transactions.get() {
-        return Ok(());
-    }
-    for site in &world.sites {
-        let status = eventually("the level of a site", async || site.admin.status().await).await?;
-        if status.level < Feature::Transactions.level() {
-            return Ok(());
-        }
-    }
-    if world.plan.options.upgrade_from.is_some() {
-        tokio::time::sleep(LEVEL_DELAY).await;
-    }
-    world.has_transactions.set(true);
     if !world.plan.workloads.contains(&TRANSACTIONS) {
         return Ok(());
     }
@@ -208,11 +191,9 @@ async fn start_transactions(world: &World) -> Result {
 /// Fails unless every interface has committed a transaction and read a snapshot, so that a run cannot pass by refusing them.
 async fn conclude_transactions(world: &World) -> Result {
     let (plan, ledger) = (&world.plan, &world.load.ledger);
-    let stays_old = plan.options.upgrade_from.is_some() && !plan.allows(&plan::name(&Operation::Upgrade));
-    if !plan.workloads.contains(&TRANSACTIONS) || stays_old {
+    if !plan.workloads.contains(&TRANSACTIONS) {
         return Ok(());
     }
-    ensure(ledger.is_started.get(), || "a site's level is still too low for transactions".into())?;
     // Only the transactions go on, so that the last history is checked quickly.
     let _others = world.load.pause(|subject| subject.table != world::LEDGER).await;
     ledger.await_every_interface(&Default::default()).await?;

@@ -225,8 +225,6 @@ impl Plan {
         let workloads = workloads
             .filter(|(name, share)| is_chosen(name, *share) && !options.without.iter().any(|it| it == name))
             .map(|(name, _)| name)
-            // Below level 4, a proxy does not read its own writes at a secondary site.
-            .filter(|name| *name != "own-writes" || options.upgrade_from.is_none() || options.upgrade)
             // These workloads use the table of the transactions.
             .filter(|name| {
                 !["locks", msets::NAME, snapshots::NAME].contains(name)
@@ -239,17 +237,12 @@ impl Plan {
         Self { seed, options, sites, is_active, layout, workloads, fault_kinds }
     }
 
-    /// `--upgrade` starts with the latest release, but `--upgrade-from` can name any release.
-    pub fn may_start_below_level_4(&self) -> bool {
-        self.options.upgrade_from.is_some() && !self.options.upgrade
-    }
-
     fn is_forced(&self, name: &str) -> bool {
         self.options.with.iter().any(|with| with == name)
     }
 
     fn allows_occasional(&self, name: &str) -> bool {
-        self.allows(name) && self.allows(OCCASIONAL) && !self.may_start_below_level_4()
+        self.allows(name) && self.allows(OCCASIONAL)
     }
 
     fn has_occasional(&self, name: &str) -> bool {
@@ -298,11 +291,8 @@ impl Plan {
         if self.disaster_site(FaultKind::OldMetaDisk) == Some(site) { 3 } else { self.sites[site].members }
     }
 
-    /// Binaries below level 4 lack the setting.
     pub fn has_small_catch_up(&self) -> bool {
-        self.allows(SMALL_CATCH_UP)
-            && !self.may_start_below_level_4()
-            && rng_for(self.seed, SMALL_CATCH_UP).random_bool(0.3)
+        self.allows(SMALL_CATCH_UP) && rng_for(self.seed, SMALL_CATCH_UP).random_bool(0.3)
     }
 
     pub fn has_overload(&self, round: usize) -> bool {

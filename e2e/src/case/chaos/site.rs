@@ -11,7 +11,7 @@ use crate::harness::{
     roles, unused_address,
 };
 use serde_json::{Value, json};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -54,8 +54,6 @@ pub struct Site {
     pub gateway: String,
     /// The binary that runs commands.
     pub program: RefCell<PathBuf>,
-    /// Set while an upgrade has left the graph proxy at its old version, which holds the cluster level back.
-    pub keeps_old_graph: Cell<bool>,
     /// A process is listed once for each fault or operation that keeps it down.
     down: RefCell<Vec<String>>,
     journal: Rc<Journal>,
@@ -205,7 +203,6 @@ impl Site {
             dir,
             addresses,
             program: program.into(),
-            keeps_old_graph: Cell::new(false),
             down: RefCell::default(),
             journal,
         })
@@ -322,7 +319,7 @@ impl Site {
                 }
             }
             let status = self.admin.status().await.map_err(|error| error.to_string())?;
-            let has_level = status.level >= status.level_wanted || self.keeps_old_graph.get();
+            let has_level = status.level >= status.level_wanted;
             let is_healthy = status.healthy && status.shards_under_replicated == 0 && has_level;
             if is_healthy { Ok(()) } else { Err([status.problems, status.level_holders].concat().join("; ")) }
         })

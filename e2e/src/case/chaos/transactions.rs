@@ -48,7 +48,6 @@ pub async fn run(run: Run) -> Result<String> {
 async fn schedule(world: &World, duration: Duration) -> Result<String> {
     check::everything(world).boxed_local().await?;
     start_transactions(world).await?;
-    ensure(world.load.ledger.is_started.get(), || "the cluster's level is too low for transactions".into())?;
     await_commits(world).await?;
     let kills = kill_in_turn(world, duration / 4).boxed_local().await?;
     without_control_plane(world).boxed_local().await?;

@@ -35,8 +35,6 @@ pub struct World {
     pub checked_ms: Cell<u64>,
     /// A backup during faults has said that it is no consistent cut.
     pub owes_cut: Cell<bool>,
-    /// Every site has the level of transactions. This changes only between rounds.
-    pub has_transactions: Cell<bool>,
     /// A forced operation has begun since the last check. Only then may a change stream lose its cursor.
     pub is_forced: Cell<bool>,
     pub wan: Wan,
@@ -61,18 +59,8 @@ impl World {
         let mut tables = vec![DATA];
         tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
         tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));
-        let (
-            sites,
-            primary,
-            checked_ms,
-            owes_cut,
-            has_transactions,
-            is_forced,
-            wan,
-            mirror,
-            watchers,
-            clients,
-        ) = Default::default();
+        let (sites, primary, checked_ms, owes_cut, is_forced, wan, mirror, watchers, clients) =
+            Default::default();
         Ok(Self {
             plan,
             sites,
@@ -80,7 +68,6 @@ impl World {
             primary,
             checked_ms,
             owes_cut,
-            has_transactions,
             is_forced,
             wan,
             load,

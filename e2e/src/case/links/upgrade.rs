@@ -3,13 +3,11 @@
 use super::{EAST, SitePair, WEST, kill_site};
 use crate::case::upgrade::before;
 use crate::case::{Failure, Run, say};
-use crate::harness::{Env, Poll, REDIS_TYPES, Result, Site, binary, ensure};
+use crate::harness::{Env, LATEST_RELEASE, Poll, REDIS_TYPES, Result, Site, binary, ensure};
 use serde_json::json;
 use std::collections::BTreeSet;
 
 const CASE: &str = "link-upgrade";
-/// The first release that has links.
-const RELEASE: &str = "b40cdce1";
 /// This link is switched over and back at every stage.
 const STANDBY: &str = "orders";
 const ACTIVE: &str = "carts";
@@ -20,7 +18,7 @@ const MIXED: &str = "sessions";
 
 /// Upgrades the primary first, and then, with new sites, the standby first. It takes a fixed time.
 pub async fn run(_: Run) -> Result<String, Failure> {
-    let old = before::program(RELEASE)?;
+    let old = before::program(LATEST_RELEASE)?;
     for order in [[EAST, WEST], [WEST, EAST]] {
         let mut pair = SitePair::start(Some(&old), None).await?;
         let result = upgrade_in_order(&mut pair, order).await;

@@ -1,10 +1,9 @@
 //! One snapshot is held under overwrites, garbage collection, splits and a table move.
 //!
 //! It must return its original records throughout, and a store may retain at most the files that it had when the snapshot opened.
-//! `disks.rs` measures that, and `old_build.rs` checks that the servers of an older build refuse snapshots.
+//! `disks.rs` measures that.
 
 mod disks;
-mod old_build;
 
 use super::growing::is_at_rest;
 use super::moving::{check_arrived, objects, status};
@@ -71,11 +70,6 @@ pub struct Options {
 
 /// Runs the case.
 pub async fn run(run: Run, options: &Options) -> Result<String> {
-    let old_build = match std::env::var_os("UNDB_BEFORE_BIN") {
-        Some(old) => old_build::run(old.into()).await?,
-        None => "no older build was tried, because UNDB_BEFORE_BIN is not set",
-    };
-    say(CASE, old_build);
     let classes = [SOURCE, TARGET].map(|name| manifest("StoreCluster", name, json!({"replicas": 3})));
     let configure = |role: &mut Role| {
         let class = if SOURCE_STORES.contains(&role.name.as_str()) { SOURCE } else { TARGET };
@@ -90,7 +84,7 @@ pub async fn run(run: Run, options: &Options) -> Result<String> {
     let found = work(&cluster, run.seed, options.hold_seconds).await;
     let running = cluster.processes().iter_mut().try_for_each(|process| process.check_running());
     let found = running.map_err(Failure::from).and(found);
-    cluster.end(CASE, found.map(|figure| format!("{figure}; {old_build}")))
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &Cluster, seed: u64, hold_seconds: u64) -> Result<String> {

@@ -17,7 +17,6 @@ use std::time::Duration;
 use undb_proto::v1::change_plan_request::Change;
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, StatusResponse, StoreAction};
 use undb_sdk::{Admin, Options};
-use undb_types::Feature;
 
 const CASE: &str = "upgrade";
 const SHAPE: Shape = Shape { members: 3, stores: 4, tokens: None, descriptors: None };
@@ -29,8 +28,6 @@ const ORDER: [&str; 11] = [
     "store-3",
 ];
 const LEFT: usize = 3;
-/// The second one is the oldest release to which a cluster can be rolled back.
-const RELEASES: [&str; 2] = [crate::harness::LATEST_RELEASE, "4008654c"];
 const HOLD: &str = "UNDB_HOLD_LEVEL";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than the level waits after an election in metadata.
@@ -50,17 +47,7 @@ struct Stage<'a> {
 
 /// Runs the case; it takes what it takes.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    let mut programs = RELEASES.into_iter().map(before::program).collect::<Result<Vec<_>, _>>()?;
-    // The environment can name one binary for all releases.
-    programs.dedup();
-    let mut figures = Vec::new();
-    for old in programs {
-        figures.push(upgrade_from(old, run).await?);
-    }
-    Ok(figures.join("; "))
-}
-
-async fn upgrade_from(old: PathBuf, run: Run) -> Result<String, Failure> {
+    let old = before::program(crate::harness::LATEST_RELEASE)?;
     let mut cluster = Cluster::start_changed(SHAPE, |role| {
         role.program = Some(old.clone());
         if role.role == "control" {
@@ -143,10 +130,25 @@ impl Stage<'_> {
             .await?;
         self.serve(WOULD_RISE_WITHIN).await?;
         self.stays_at_the_old_level().await?;
+        self.stores_restart_without_control().await?;
         say(CASE, "taking every process back");
         let back: Vec<&str> = ORDER.into_iter().rev().collect();
         self.restart(&back, &self.old.clone(), &Env::new()).await?;
         self.everyday_work().await
+    }
+
+    /// A store knows from its directory that it may serve.
+    async fn stores_restart_without_control(&mut self) -> Result<(), Failure> {
+        self.process("control")?.kill();
+        for name in ["store-1", "store-2"] {
+            let process = self.process(name)?;
+            process.stop().await?;
+            process.start()?;
+            process.wait_ready().await?;
+            self.serve(Duration::from_millis(500)).await?;
+        }
+        self.cluster.wait_ready().await?;
+        self.until("a healthy cluster", |s| s.healthy).await.map(drop)
     }
 
     async fn upgraded(&mut self) -> Result<(), Failure> {
@@ -205,12 +207,6 @@ impl Stage<'_> {
     }
 
     async fn stays_at_the_old_level(&self) -> Result<(), Failure> {
-        if self.old_level < Feature::Plans.level() {
-            match self.propose_a_plan().await {
-                Err(said) if said.contains("`undb status`") => {}
-                other => return Err(Failure::Found(format!("a plan below its level: {other:?}"))),
-            }
-        }
         self.until("the old level", |s| s.level == self.old_level).await.map(drop)
     }
 

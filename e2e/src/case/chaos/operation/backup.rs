@@ -27,7 +27,7 @@ fn receives_writes(world: &World, site: usize) -> bool {
 
 /// Returns true if the backups of this round must be consistent cuts, unless a fault prevents that.
 pub fn promises_cut(world: &World, round: &Round) -> bool {
-    world.has_transactions.get() && !receives_writes(world, round.site)
+    !receives_writes(world, round.site)
 }
 
 fn selection(world: &World) -> String {
@@ -139,7 +139,7 @@ async fn restore(
     let (target, name) =
         (rng.random_range(0..world.sites.len()), format!("restored-{table}-{}", round.number + 1));
     let (site, factor) = (&world.sites[target], world.plan.sites[target].factor);
-    let has_transactions = [LEDGER, GRAPH].contains(&table) && world.has_transactions.get();
+    let has_transactions = [LEDGER, GRAPH].contains(&table);
     let command = format!(
         "restore {} {source} --table {table} --as {name} --replication {factor} --quiet",
         location(&world.sites[round.site])

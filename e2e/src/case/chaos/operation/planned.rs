@@ -134,25 +134,11 @@ pub async fn upgrade(world: &World, number: usize) -> Result {
     for other in world.others(number) {
         upgrade_process(&world.sites[other], "proxy").await?;
     }
-    let roles = ["meta", "control", "router", "access", "store", "spare", "link", "proxy"];
+    let roles = ["meta", "control", "router", "access", "store", "spare", "link", "proxy", "graph"];
     for name in roles.map(|role| site.processes(role)).concat() {
         upgrade_process(site, &name).await?;
     }
-    site.program.replace(program.clone());
-    // A new graph proxy raises the graph's format, which a site below level 4 could not write after a switchover.
-    let is_last = world.sites.iter().all(|site| *site.program.borrow() == program);
-    let sites = match world.plan.may_start_below_level_4() {
-        true if is_last => &world.sites[..],
-        true => &[],
-        false => std::slice::from_ref(site),
-    };
-    site.keeps_old_graph.set(!site.processes("graph").is_empty());
-    for site in sites {
-        for name in site.processes("graph") {
-            upgrade_process(site, &name).await?;
-        }
-        site.keeps_old_graph.set(false);
-    }
+    site.program.replace(program);
     Ok(())
 }
 

@@ -50,7 +50,7 @@ impl Value for Group {
     }
 
     async fn read(&self, client: &Client) -> Reply<State> {
-        // This plain read also works below the level of transactions, where the group does not exist yet.
+        // The group does not exist before its first write.
         if client.primary.get_many(&self.keys).await?.iter().all(Option::is_none) {
             return Ok(State::new());
         }

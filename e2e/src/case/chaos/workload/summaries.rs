@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use undb_rows::Value::{Int, Null};
 use undb_rows::{Aggregate, Selection, SortField, Top, Wanted, decode_fields, encode_fields};
-use undb_sdk::{ErrorCode, Key, Keys, Mutation, Record, Span, SummaryQuery};
+use undb_sdk::{Key, Keys, Mutation, Record, Span, SummaryQuery};
 
 const FIELD: &str = "id";
 const ROWS: usize = 16;
@@ -21,16 +21,13 @@ const EXAMINED_PER_REQUEST: u32 = 5;
 /// The rows of one hash key.
 struct Rows {
     key: String,
-    /// The run begins with an older release, which may refuse summaries.
-    may_be_unsupported: bool,
 }
 
-pub fn subjects(plan: &Plan) -> Vec<Subject> {
-    let may_be_unsupported = plan.options.upgrade_from.is_some();
+pub fn subjects(_: &Plan) -> Vec<Subject> {
     let subject = |key: String| Subject {
         has_independent_keys: true,
         has_joint_writes: true,
-        ..Subject::new(&key.clone(), 600, Timeline::new(Rows { key, may_be_unsupported }))
+        ..Subject::new(&key.clone(), 600, Timeline::new(Rows { key }))
     };
     // The first letters spread them over the shards of a range table.
     ["a", "e", "m", "z"].into_iter().map(|letter| subject(format!("{letter}-summary"))).collect()
@@ -132,7 +129,6 @@ impl Value for Rows {
                 let has_changed = self.records(client).await? != records;
                 require(has_changed, || format!("the rows are {state:?}, but {difference}"))?;
             }
-            Err(error) if error.code() == ErrorCode::NotSupported && self.may_be_unsupported => {}
             Err(error) => return Err(error.into()),
         }
         Ok(state)

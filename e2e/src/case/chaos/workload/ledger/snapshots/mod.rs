@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
             if ledger.pauses.get() > 0 || world.load.ledger.is_exempt.get() {
                 continue;
             }
-            let (began, may_be_unsupported, mut view) = (Instant::now(), self.may_be_unsupported()?, None);
+            let (began, may_be_unsupported, mut view) = (Instant::now(), self.may_be_unsupported(), None);
             ledger.in_flight.update(|count| count + 1);
             let read = self.read_new(Steps::choose(rng), &mut view).await;
             ledger.in_flight.update(|count| count - 1);
@@ -220,12 +220,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns true if a site has the engine sled, or processes that are not upgraded yet. A call can be passed on to any site.
-    fn may_be_unsupported(&self) -> Result<bool> {
-        let (world, new) = (self.world, binary()?);
-        let has_sled = world.plan.sites.iter().any(|site| site.engine == "sled");
-        let has_old_build = world.sites.iter().any(|site| *site.program.borrow() != new);
-        Ok(has_old_build || (has_sled && self.interface != Interface::RustRead))
+    /// Returns true if a site has the engine sled. A call can be passed on to any site.
+    fn may_be_unsupported(&self) -> bool {
+        self.world.plan.sites.iter().any(|site| site.engine == "sled")
+            && self.interface != Interface::RustRead
     }
 
     /// Reads a new snapshot, and adds it to the history. It leaves a snapshot that is still open in `opened`, also after an error.
@@ -278,7 +276,7 @@ impl<'a> Reader<'a> {
         while since.elapsed() < KEPT_MAX && !readers.is_over.get() {
             sleep(PACE).await;
             let (method, follows_fault) = (Method::choose(rng), journal.ended_faults() > faults);
-            let may_be_unsupported = self.may_be_unsupported()?;
+            let may_be_unsupported = self.may_be_unsupported();
             match view.read(method).await {
                 Ok(again) => {
                     ensure(again == *values, || {
