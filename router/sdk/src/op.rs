@@ -301,7 +301,7 @@ impl Mutation {
     }
 
     /// For a put that is needed to remove more than it adds, such as the note of a transaction that deletes: a table at its
-    /// quota of bytes takes it, up to 4 MiB more in each shard. All puts of a batch must say so.
+    /// quota of bytes takes it, within the bounds of docs/operate/quotas.md. All puts of a batch must say so.
     pub fn overdrawing(mut self) -> Self {
         if let v1::mutation::Op::Put(put) = &mut self.op {
             put.overdraws = true;

@@ -34,6 +34,8 @@ pub struct Ask {
     pub grows_from: Option<u64>,
     /// All that it puts is needed to remove more.
     pub overdraws: bool,
+    /// It deletes at least as many records as it can create.
+    pub only_replaces: bool,
 }
 
 /// Requests and bytes a second; none: no bound.
@@ -102,7 +104,7 @@ impl Limits {
         let quota = self.share.and_then(|share| share.quota).unwrap_or_default();
         if let Some((share, live_bytes)) = self.share.zip(ask.grows_from).filter(|_| quota.bytes > 0)
             && let Err(refusal) = check_room(&share, live_bytes, quota.bytes)
-            && !(self.overdraft.allows(live_bytes, ask.bytes) && ask.overdraws)
+            && !(self.overdraft.allows_over_quota(live_bytes, ask.bytes, ask.only_replaces) && ask.overdraws)
         {
             return Err(refusal);
         }
@@ -191,6 +193,7 @@ mod tests {
         is_hot: false,
         grows_from: None,
         overdraws: false,
+        only_replaces: false,
     };
 
     fn passed(limits: &mut Limits, ask: Ask, now: Instant) -> usize {
@@ -220,12 +223,16 @@ mod tests {
         };
         limits.set_share(full, now);
         assert!(!passes(&mut limits, 1000, false) && passes(&mut limits, 1000, true));
-        assert!(passes(&mut limits, 990 + OVERDRAFT_BYTES, true));
+        assert!(passes(&mut limits, 1990 + OVERDRAFT_BYTES, true), "it may rewrite all that it holds");
         limits.set_share(full, now);
-        assert!(!passes(&mut limits, 1000 + OVERDRAFT_BYTES, true), "the same share gives no more");
+        assert!(!passes(&mut limits, 2000 + OVERDRAFT_BYTES, true), "the same share gives no more");
+        let replacing =
+            |live_bytes| Ask { grows_from: Some(live_bytes), overdraws: true, only_replaces: true, ..ONE };
+        assert!(limits.admit(replacing(2000 + OVERDRAFT_BYTES), now).is_ok());
+        assert!(limits.admit(replacing(2000 + 2 * OVERDRAFT_BYTES), now).is_err());
         limits.set_share(v1::ShardShare { is_full: false, ..full }, now);
         limits.set_share(full, now);
-        assert!(passes(&mut limits, 1000 + OVERDRAFT_BYTES, true), "it has had room since");
+        assert!(passes(&mut limits, 2000 + OVERDRAFT_BYTES, true), "it has had room since");
     }
 
     #[test]

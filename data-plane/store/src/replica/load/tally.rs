@@ -112,6 +112,7 @@ impl Tally {
         self.ask.grows_from =
             grows(op).then(|| shard.stats().bytes + shard.transaction_stats().prepared_bytes);
         self.ask.overdraws = self.is_write && only_overdraws(mutations_of(op));
+        self.ask.only_replaces = self.ask.overdraws && only_replaces(mutations_of(op));
         let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
             if matches!(op, Op::Write(write) if write.mutations.iter().all(is_replicated)) {
                 // The site at which these writes were made has applied the rate quotas.
@@ -247,6 +248,17 @@ pub fn only_overdraws(mutations: &[v1::Mutation]) -> bool {
         matches!(m.op, Some(Put(v1::Put { overdraws: false, .. }) | Increment(_))) || is_replicated(m)
     };
     !mutations.iter().any(is_plain)
+}
+
+/// Returns true if the mutations delete at least as many records as they can create.
+fn only_replaces(mutations: &[v1::Mutation]) -> bool {
+    use v1::mutation::Op::{Delete, Put};
+    let may_create = |m: &&v1::Mutation| {
+        let wanted = m.condition.as_ref().and_then(|condition| condition.want.as_ref());
+        matches!(m.op, Some(Put(_))) && !matches!(wanted, Some(v1::condition::Want::Version(_)))
+    };
+    let deletes = mutations.iter().filter(|m| matches!(m.op, Some(Delete(_)))).count();
+    mutations.iter().filter(may_create).count() <= deletes
 }
 
 /// Of the keys and values in an answer.
