@@ -5,6 +5,7 @@
 
 use super::locate::{Located, unavailable};
 use crate::many::VIEW_KEYS_MAX;
+use crate::own_writes::Touched;
 use crate::table::ValueWanted;
 use crate::{Consistency, Error, Key, Record, Result, Table};
 use bytes::Bytes;
@@ -35,7 +36,8 @@ impl Table {
     ///
     /// A standby or a secondary site answers from its own copy, which may be behind, and needs no other site. If the link does not
     /// finish writing to these shards within the read timeout, the error has the code `Unavailable`. At the primary site, in a table
-    /// without a link, and through a gateway, this is a linearizable [`Table::get_atomic`].
+    /// without a link, and through a gateway, this is a linearizable [`Table::get_atomic`]. So it is at a secondary site while one
+    /// of the session's writes to these keys has reached only the primary.
     pub async fn get_whole<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -53,14 +55,21 @@ impl Table {
             }
             let (table, began) = (self.reading(Consistency::Linearizable), Instant::now());
             let wanted = if with_values { ValueWanted::Yes } else { ValueWanted::No };
+            if self.is_at_secondary_site() {
+                let encode = |key: &Key| self.stored_key(key.clone()).encode(self.partitioning());
+                let encoded: Vec<Bytes> = keys.iter().map(encode).collect::<Result<_>>()?;
+                if self.redirect_read(|| Touched::keys(&encoded)).await?.is_some() {
+                    return table.get_atomic(keys, with_values).await.map_err(crate::own_writes::explain);
+                }
+            }
             while self.through_gateway().is_none() && !self.route.current().link.access.is_primary() {
                 if let Some(records) = table.at_this_site().read_if_settled(&keys, wanted).await? {
                     return Ok(records);
                 }
                 if began.elapsed() >= self.core.options.timeouts.read {
                     return Err(unavailable(format!(
-                        "this site may have only a part of a transaction of table {}, because its link is writing, catching up \
-                         or being repaired; try again, or see `undb get links`",
+                        "this site may have only a part of a transaction of table {}, because the keys keep changing, or its link \
+                         is writing, catching up or being repaired; try again, or see `undb get links`",
                         self.name()
                     )));
                 }
@@ -88,8 +97,10 @@ impl Table {
             return Ok(None);
         };
         let (records, _) = self.read_many(keys.to_vec(), wanted).await?;
-        // A write to one shard changes no settled state, and can come between two requests to that shard.
-        if shards.iter().any(|indexes| indexes.len() > VIEW_KEYS_MAX) {
+        // A write to one shard changes no settled state, and can come between two requests to that shard. Neither
+        // does a secondary site's own write to several shards.
+        let has_local_transactions = shards.len() > 1 && self.is_at_secondary_site();
+        if has_local_transactions || shards.iter().any(|indexes| indexes.len() > VIEW_KEYS_MAX) {
             let version = |record: &Option<Record>| record.as_ref().map(|record| record.version);
             let (again, _) = self.read_many(keys.to_vec(), ValueWanted::No).await?;
             if !records.iter().map(version).eq(again.iter().map(version)) {
