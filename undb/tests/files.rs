@@ -201,10 +201,10 @@ async fn an_export_names_tagged_keys_and_refuses_streams_that_depend_on_the_serv
         ..Default::default()
     };
     let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
-    for (address, bytes) in [(&dev.resp, PADDED), (&proxy.resp, COMPACT)] {
-        let reply = call(&mut redis_connection(address, TABLE), &["DUMP", "events"]);
-        let payload: Vec<u8> = redis::from_redis_value(reply).expect("a payload");
-        assert!(has(&payload, bytes));
-        assert_eq!(call(&mut redis, &[&b"RESTORE"[..], b"copy", b"0", &payload, b"REPLACE"]), Value::Okay);
-    }
+    let refusal = redis::cmd("DUMP").arg("events").exec(&mut redis).expect_err("no encoding is named");
+    assert!(refusal.to_string().contains("dump_stream_encoding"), "{refusal}");
+    let reply = call(&mut redis_connection(&proxy.resp, TABLE), &["DUMP", "events"]);
+    let payload: Vec<u8> = redis::from_redis_value(reply).expect("a payload");
+    assert!(has(&payload, COMPACT));
+    assert_eq!(call(&mut redis, &[&b"RESTORE"[..], b"copy", b"0", &payload, b"REPLACE"]), Value::Okay);
 }

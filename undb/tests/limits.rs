@@ -1,7 +1,10 @@
 //! Quotas and stale reads as a user meets them: the tool, Redis and HTTP.
 
-use crate::harness::{Dev, until};
+use crate::harness::shared::create_table;
+use crate::harness::{Dev, RedisClient, TempDev, connect, eventually, must, until};
+use serde_json::json;
 use std::io::{Read, Write};
+use undb_sdk::{Commit, Mutation, Span};
 
 fn apply(dev: &Dev, quota: &str) {
     let yaml = format!(
@@ -30,6 +33,7 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
     let large = "x".repeat(100_000);
     dev.good(&["kv", "put", "large", &large]);
     dev.good(&["kv", "put", "small", "v"]);
+    talk(&dev.resp, "SET by-http v\r\nXADD tasks 1 f job\r\nXGROUP CREATE tasks g 0\r\nQUIT\r\n");
     assert_eq!(dev.good(&["kv", "get", "small", "--stale-ms", "0"]), "v");
     assert_eq!(talk(&dev.resp, "READONLY 0\r\nGET small\r\nQUIT\r\n"), "+OK\r\n$1\r\nv\r\n+OK\r\n");
     assert!(http("GET /v1/tables/default/kv/small?stale_ms=0").ends_with("\r\n\r\nv"));
@@ -46,6 +50,11 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
     assert!(dev.run(&["status"]).text().contains("table default: it has reached its quota"));
     assert!(http("PUT /v1/tables/default/kv/more").starts_with("HTTP/1.1 507"));
     dev.good(&["kv", "del", "small"]);
+    assert!(http("DELETE /v1/tables/default/kv/by-http").starts_with("HTTP/1.1 204"));
+    let drain =
+        "XREADGROUP GROUP g c STREAMS tasks >\r\nXACK tasks g 1\r\nXGROUP DESTROY tasks g\r\nQUIT\r\n";
+    let drained = talk(&dev.resp, drain);
+    assert!(drained.ends_with("\r\njob\r\n:1\r\n:1\r\n+OK\r\n"), "{drained}");
 
     apply(&dev, "{bytes: null, bytesPerSecond: 100}");
     let mut answer = String::new();
@@ -61,4 +70,39 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
 
     apply(&dev, "null");
     until("a put that passes", || dev.run(&["kv", "put", "more", "v"]).code == 0);
+}
+
+#[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+async fn a_full_table_accepts_large_removals_and_frees_a_deleted_collection() {
+    let dev = must(TempDev::start().await);
+    let client = connect(dev.endpoint()).await;
+    let spec = json!({"partitioning": {"type": "hash", "shards": 2}, "quota": {"bytes": "16Mi"}});
+    let table = create_table(&client, "full", spec).await;
+    let redis = must(RedisClient::connect(dev.resp(), "full").await);
+    let keys = undb_load::key_of_each_shard(&table, "key-");
+    must(redis.run(&format!("MSET {} v range v", keys.join(" v "))).await);
+    let members = |step: usize| (0..40_000).step_by(step).map(|n| format!(" {n:0>200}")).collect::<String>();
+    must(redis.run(&format!("SADD set{}", members(1))).await);
+    let push = format!("RPUSH backlog {}", "j".repeat(500_000));
+    eventually("the table is full", async || match redis.run(&push).await {
+        Err(error) if format!("{error:#}").contains("TABLE_FULL") => Ok(()),
+        _ => Err("a push is not refused".to_owned()),
+    })
+    .await;
+
+    // This rewrites nearly all pages of the set.
+    assert_eq!(must(redis.query::<i64>(&format!("SREM set{}", members(5))).await), 8000);
+    let commit =
+        keys.iter().fold(Commit::new(), |commit, key| commit.write(&table, Mutation::delete(key.as_str())));
+    must(commit.run().await);
+    must(table.delete_range(Span::Within("range".into(), Default::default())).await);
+    assert!(must(table.delete("backlog").await));
+    assert_eq!(must(redis.query::<i64>("DBSIZE").await), 1);
+    eventually("the collector has freed the list", async || {
+        let count = table.reading_raw().count(Span::Within("backlog".into(), Default::default())).await;
+        if matches!(count, Ok(0)) { Ok(()) } else { Err(format!("{count:?} pages")) }
+    })
+    .await;
+    eventually("writes resume", async || redis.run(&push).await.map_err(|error| format!("{error:#}"))).await;
 }

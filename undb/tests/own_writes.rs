@@ -176,12 +176,12 @@ async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     west.good(&["link", "verify", "t"]);
 
     tokio::try_join!(primary.pause("t"), secondary.pause("t"))?;
-    assert_eq!(redis.ask("INCR c; INCR d"), "2; 1");
+    assert_eq!(redis.ask("INCR c; INCR d; MGET c d"), "2; 1; 2,1");
     drop(east);
     let local = "SET d 5; GET d; SET e 1 EX 1000; SETEX f 1000 2; DEL e; DEL b; MGET e f http";
     assert_eq!(redis.ask(local), "OK; 5; OK; OK; 1; 1; nil,2,11");
-    let wide = "MSET p 1 q 2 r 3 s 4 t 5 u 6; DEL p q r s t; MGET t u";
-    assert_eq!(redis.ask(wide), "OK; 5; nil,6", "they do not need the primary");
+    let wide = "MSET p 1 q 2 r 3 s 4 t 5 u 6; DEL p q r s t; MGET t u; EXISTS p q r s t u";
+    assert_eq!(redis.ask(wide), "OK; 5; nil,6; 1", "they do not need the primary");
     let refusal = redis.ask("GET c");
     assert!(refusal.starts_with("-UNAVAILABLE this request must follow an earlier write"), "{refusal}");
     assert_eq!(Redis::connect(&west).ask("GET c"), "1", "other connections are not affected");

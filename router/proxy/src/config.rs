@@ -31,9 +31,7 @@ pub struct Config {
     pub tables: Vec<String>,
     /// Most connections of Redis clients at one time.
     pub connections_max: usize,
-    /// Refuses an `MSET`, `DEL`, `MGET` or `EXISTS` that could only run in parts.
-    pub require_atomic_multi_key: bool,
-    /// How DUMP encodes the stream entries on which servers disagree. Without it, DUMP uses `padded` and logs a warning.
+    /// How DUMP encodes the stream entries on which servers disagree. Without it, DUMP refuses such a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dump_stream_encoding: Option<DumpStreamEncoding>,
     /// Directory for the last good routes and the tickets of users; one process each. None: memory only.
@@ -78,7 +76,6 @@ impl Default for Config {
             resp_tls: None,
             tables: vec!["default".into()],
             connections_max: 10_000,
-            require_atomic_multi_key: false,
             dump_stream_encoding: None,
             cache_dir: None,
             zone: String::new(),

@@ -71,21 +71,9 @@ pub async fn write(
         Some(key) => Some((key, id_of(who, key, digest(mutations.iter().cloned().collect())?)?)),
         None => None,
     };
-    let is_refused = |written: &Result<WriteOutcome, WriteError>, code: ErrorCode| match written {
-        Err(WriteError::Failed(error, _)) => error.code() == code,
-        _ => false,
-    };
-    let mut written = None;
-    if let Some(batch) = guarded(shared, table, &mutations).await {
-        // A store refuses a guard that it does not support before it remembers the request.
-        written = Some(send(shared, table, batch, once).await)
-            .filter(|sent| !is_refused(sent, ErrorCode::NotSupported));
-    }
-    let written = match written {
-        Some(written) => written,
-        None => send(shared, table, mutations.iter().cloned().collect(), once).await,
-    };
-    if !is_refused(&written, ErrorCode::WrongKind) {
+    let batch = guarded(&mutations).unwrap_or_else(|| mutations.iter().cloned().collect());
+    let written = send(shared, table, batch, once).await;
+    if !matches!(&written, Err(WriteError::Failed(error, _)) if error.code() == ErrorCode::WrongKind) {
         return written;
     }
     let Some(replaced) = Box::pin(ReplacedHashes::register(shared, table, &mutations)).await? else {

@@ -125,10 +125,6 @@ pub fn start(
         let relays = bus::Connector::cluster(client.clone());
         let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client.clone()));
         let shared = Arc::new(shared.behind(door).with_relays(relays).with_client(client));
-        shared
-            .collections
-            .requires_atomic_multi_key
-            .store(config.require_atomic_multi_key, std::sync::atomic::Ordering::Relaxed);
         if let Some(encoding) = config.dump_stream_encoding {
             shared.collections.dump_stream_encoding.get_or_init(|| encoding.into());
         }
@@ -139,6 +135,7 @@ pub fn start(
             tasks.spawn_until_end("proxy zone", zone::read_when_written(file, late_zone));
         }
         tasks.spawn("proxy collector", shared.collector.clone().run(shutdown.clone()));
+        tasks.spawn_until_end("proxy tables", shared.clone().watch_listed_tables());
         let router = http::router(shared.clone(), admin::probes(readiness.clone()));
         if let Some(grpc) = grpc {
             let access = gateway::AccessService::new(&config);

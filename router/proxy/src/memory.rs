@@ -2,8 +2,6 @@
 
 mod turns;
 
-pub use turns::at_level_3;
-
 use crate::Failure;
 use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Turn, Walk, Walked};
 use crate::semantics::{changed, holds};
@@ -18,9 +16,7 @@ use undb_proto::v1::{self, mutation::Op};
 use undb_sdk::{
     Batch, Change, Check, ErrorCode, Key, Mutation, Partitioning, Record, TurnExtent, TurnMode, WriteOutcome,
 };
-use undb_types::{
-    Feature, KeyPrefixes, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key,
-};
+use undb_types::{KeyPrefixes, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key};
 
 #[derive(Default)]
 pub struct Memory {
@@ -43,16 +39,10 @@ pub struct Memory {
     pub stuck: Mutex<Option<Bytes>>,
     /// How many more writes succeed, as if the proxy then crashed. `None` means all.
     pub writes_left: Mutex<Option<usize>>,
-    /// It grants no turns, like a store of an older release.
+    /// It grants no turns, like a leader whose queue of turns is full.
     pub lacks_turns: AtomicBool,
     /// How many turns it has granted.
     pub granted_turns: AtomicUsize,
-    /// The cluster is at level 3, and says so.
-    pub is_at_level_3: AtomicBool,
-    /// It refuses transactions, although the proxy cannot tell from the level.
-    pub refuses_transactions: AtomicBool,
-    /// How often the table's splits were held.
-    pub holds: AtomicUsize,
     /// How many pages of `fields` it has returned.
     pub scans: AtomicUsize,
     /// Reads of this key fail, as when its shard is unavailable.
@@ -168,17 +158,6 @@ impl Memory {
         Ok(WriteOutcome::Applied(changes))
     }
 
-    fn admit_transaction(&self) -> Result<(), Failure> {
-        if self.is_at_level_3.load(Ordering::Relaxed) || self.refuses_transactions.load(Ordering::Relaxed) {
-            return Err(Failure(
-                "NOT_SUPPORTED transactions need level 4".into(),
-                ErrorCode::NotSupported,
-                None,
-            ));
-        }
-        Ok(())
-    }
-
     /// Returns the keys of a range, whose end may be empty, and its check.
     fn read_range(&self, start: Bytes, end: Bytes) -> (Vec<Key>, v1::Check) {
         let state = self.records.lock();
@@ -198,11 +177,8 @@ impl Memory {
     ) -> Result<WriteOutcome, Failure> {
         let keys: Vec<Bytes> =
             batch.clone().into_iter().map(|mutation| mutation.key().hash.clone()).collect();
-        if spans_shards(keys.iter()) {
-            if checks.is_none() {
-                return Err(Failure::new("ERR the keys of a batch must be in one shard"));
-            }
-            self.admit_transaction()?;
+        if spans_shards(keys.iter()) && checks.is_none() {
+            return Err(Failure::new("ERR the keys of a batch must be in one shard"));
         }
         let is_stuck = self.stuck.lock().as_ref().is_some_and(|stuck| keys.contains(stuck));
         if is_stuck {
@@ -285,15 +261,6 @@ impl Keyspace for Memory {
         keys.iter().map(|key| shards.range(..shard_of(&key.hash)).count()).collect()
     }
 
-    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
-        Box::pin(ready(feature.level() <= 3 || !self.is_at_level_3.load(Ordering::Relaxed)))
-    }
-
-    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
-        self.holds.fetch_add(1, Ordering::Relaxed);
-        Box::pin(ready(Ok(())))
-    }
-
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
         if self.unavailable.lock().as_ref().is_some_and(|lost| keys.iter().any(|key| key.hash == *lost)) {
             return Box::pin(ready(Err(Failure(
@@ -330,12 +297,7 @@ impl Keyspace for Memory {
     }
 
     fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
-        Box::pin(async move {
-            if spans_shards(keys.iter().map(|key| &key.hash)) {
-                self.admit_transaction()?;
-            }
-            self.get(keys, values).await
-        })
+        Box::pin(async move { self.get(keys, values).await })
     }
 
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {

@@ -13,8 +13,8 @@ use futures::future::join_all;
 use std::collections::HashSet;
 use std::sync::Arc;
 use undb_proto::v1::mutation::Op;
-use undb_sdk::{Batch, Error, ErrorCode, Key, Mutation, Partitioning, Record, Table};
-use undb_types::{Feature, VALUE_BYTES_MAX, redis_kind};
+use undb_sdk::{Batch, Error, Key, Mutation, Partitioning, Record, Table};
+use undb_types::{VALUE_BYTES_MAX, redis_kind};
 
 /// How many keys are searched for unused fields concurrently.
 const AT_ONCE: usize = 32;
@@ -50,10 +50,10 @@ fn may_replace_hash(mutation: &Mutation) -> bool {
         })
 }
 
-/// Returns a batch that the store refuses if it would replace or delete a hash, or `None` if it needs no guard or can have none.
-pub async fn guarded(shared: &Shared, table: &Table, mutations: &[Mutation]) -> Option<Batch> {
+/// Returns a batch that the store refuses if it would replace or delete a hash, or `None` if it needs no guard.
+pub fn guarded(mutations: &[Mutation]) -> Option<Batch> {
     let replaces: Vec<bool> = mutations.iter().map(may_replace_hash).collect();
-    if !replaces.contains(&true) || !shared.collections.level.allows(table, Feature::KindGuards).await {
+    if !replaces.contains(&true) {
         return None;
     }
     let guard = |(one, replaces): (Mutation, bool)| match replaces {
@@ -93,12 +93,6 @@ pub async fn guard_commit(
     }
     let replacing: Vec<Mutation> =
         mutations.iter().filter(|one| hashes.contains(one.key())).cloned().collect();
-    if !replacing.is_empty() {
-        // The stores would refuse the commit only after the registry has been written.
-        let allowed = table.require_level(Feature::Transactions, "a transaction").await;
-        allowed
-            .map_err(|error| Error::Rejected { code: ErrorCode::NotSupported, message: error.to_string() })?;
-    }
     let replaced = ReplacedHashes::register(shared, &table, &replacing).await?;
     for mutation in std::mem::take(mutations) {
         let kinds = damaged_kinds(&mutation, hashes.contains(mutation.key()));
@@ -129,7 +123,7 @@ impl ReplacedHashes {
                 && let Some(record) = table.reading_raw().get(&key).await?
                 && let Ok(hash) = Hash::decode(&record.value)
             {
-                let entry = register(&name, hash.generation, KIND_HASH, shared.now_ms(table)).overdrawing();
+                let entry = register(&name, hash.generation, 0).overdrawing();
                 table.write(Batch::new().and(entry)).await?;
                 held = Some(hash);
             }

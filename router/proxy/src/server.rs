@@ -59,7 +59,7 @@ pub struct Shared {
     pub watchers: WatcherLimits,
     /// Opens, renews and closes snapshots. It is `None` if the tables are not those of a cluster.
     pub client: Option<Client>,
-    resources: Resources,
+    pub(crate) resources: Resources,
     open: Opener,
     connections: AtomicUsize,
     next_id: AtomicU64,
@@ -135,6 +135,16 @@ impl Shared {
         let keys = (self.open)(name.to_owned()).await?;
         Collector::watch(&self.collector, name, keys.clone());
         Ok(keys)
+    }
+
+    /// Shows the collector the tables that the configuration names, because an SDK can delete their values before any client of
+    /// this proxy has used them.
+    pub async fn watch_listed_tables(self: Arc<Self>) {
+        for name in self.tables.numbered() {
+            if let Err(failure) = self.open_whole(&Who::default(), name).await {
+                tracing::debug!(table = name, reason = %failure.0, "the collector visits a table only after its first use");
+            }
+        }
     }
 
     /// Like `open_whole`, but refuses a table that this proxy does not serve.

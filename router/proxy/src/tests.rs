@@ -1,6 +1,7 @@
 //! The commands over a table in memory: what goes in and out of a connection, as text.
 
 use crate::bus::Connector;
+use crate::command::Collections;
 use crate::keyspace::Keyspace;
 use crate::layout::Tagged;
 use crate::memory::Memory;
@@ -28,7 +29,22 @@ pub struct Client {
     pub memory: Arc<Memory>,
 }
 
+/// Returns what the commands of the CLI share if its user may not write the collector's registry.
+fn without_registry() -> Arc<Collections> {
+    let mut collections = Collections::default();
+    (collections.is_import, collections.may_register) = (true, false.into());
+    Arc::new(collections)
+}
+
 impl Client {
+    /// Returns a client whose large hashes keep the format of small ones.
+    fn without_registry() -> Self {
+        let Self { session, mut shared, memory } = Self::new(None);
+        drop(session);
+        Arc::get_mut(&mut shared).expect("no session is left").resources.collections = without_registry();
+        Self { session: Session::new(shared.clone(), 1), shared, memory }
+    }
+
     pub fn new(token: Option<&str>) -> Self {
         Self::of_new_proxy(token, Arc::default(), Connector::in_process())
     }
@@ -446,7 +462,6 @@ async fn a_transaction_happens_as_a_whole_and_its_commands_see_one_another() {
 #[tokio::test]
 async fn a_refused_transaction_runs_nothing() {
     let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     client
         .expect(&[
             ("SET n 10", "+OK"),
@@ -456,17 +471,6 @@ async fn a_refused_transaction_runs_nothing() {
             ("DECRBY n 3", "+QUEUED"),
             ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
             ("GET n", "$2 10"),
-            ("MULTI", "+OK"),
-            ("DECRBY n 3", "+QUEUED"),
-        ])
-        .await;
-    assert_eq!(client.ask("SET far:other 1").await, "+QUEUED");
-    let refused = client.ask("EXEC").await;
-    assert!(refused.starts_with("-CROSSSLOT "), "{refused}");
-    client
-        .expect(&[
-            ("GET n", "$2 10"),
-            ("EXISTS far:other", ":0"),
             ("MULTI", "+OK"),
             ("MULTI", "-ERR MULTI calls can not be nested"),
             ("DECRBY n 3", "+QUEUED"),

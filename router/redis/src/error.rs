@@ -55,16 +55,6 @@ impl Failure {
         INVALID,
         None,
     );
-    /// Below cluster level 4, only keys of one shard can be changed together.
-    pub const CROSS_SLOT: Failure = Failure(
-        Cow::Borrowed(
-            "CROSSSLOT Keys in request don't hash to the same slot: they are in different shards, which needs cluster \
-             level 4; finish the upgrade, or give them the same hash tag, as in {user:1}:name and {user:1}:age",
-        ),
-        INVALID,
-        None,
-    );
-
     /// SCRIPT KILL has ended the script.
     pub const SCRIPT_KILLED: Failure =
         Failure(Cow::Borrowed("ERR Script killed by user with SCRIPT KILL..."), INVALID, None);
@@ -104,15 +94,15 @@ impl Failure {
         self.0.split_once(' ').map_or(&self.0[..], |(_, message)| message)
     }
 
-    /// The proxy's configuration forbids the parts in which a command would have to run.
+    /// A command on several keys exceeds what can be read or written at one moment.
     pub fn not_atomic(cause: &Failure) -> Self {
         // A passing cause keeps its code, so that the client tries again.
         let is_passing =
             matches!(cause.1, ErrorCode::ServerBusy | ErrorCode::Unavailable | ErrorCode::DeadlineExceeded);
         let word = cause.0.split(' ').next().filter(|_| is_passing).unwrap_or("ERR");
         let text = format!(
-            "{word} the command cannot run atomically, and the proxy's require_atomic_multi_key forbids running it in \
-             parts; nothing was changed; use fewer keys, or keys with one hash tag; the cause is: {}",
+            "{word} the command cannot run atomically, and nothing was changed; split it into commands with fewer keys or \
+             smaller values; the cause is: {}",
             cause.message()
         );
         Self(text.into(), if is_passing { cause.1 } else { INVALID }, cause.2)

@@ -6,7 +6,7 @@ use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::{Feature, KeyPrefixes};
+use undb_types::KeyPrefixes;
 
 pub use undb_proto::v1::validate_request::Marks;
 
@@ -137,19 +137,6 @@ pub trait Keyspace: Send + Sync + 'static {
         (std::ptr::from_ref(self).addr(), 0)
     }
 
-    /// Returns false if the cluster's level is known to be too low for a feature.
-    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let Some(table) = self.table() else { return true };
-            table.require_level(feature, "the format").await.is_ok()
-        })
-    }
-
-    /// Stops the automatic splits of the table, because below cluster level 4 a client relies on these keys being in one shard.
-    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
-        Box::pin(std::future::ready(Ok(())))
-    }
-
     /// Waits for a turn at the records that begin with these keys. Returns `None` if the caller must continue without one.
     fn take_turn(
         self: Arc<Self>,
@@ -175,14 +162,6 @@ pub trait Keyspace: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(vec![0; keys.len()])))
     }
 
-    /// Fails if the cluster may still be rolled back to a build without lists, sets, sorted sets and streams.
-    fn admit_collections(&self) -> Answer<'_, ()> {
-        Box::pin(async move {
-            let Some(table) = self.table() else { return Ok(()) };
-            Ok(table.require_level(Feature::RedisCollections, "a list, set, sorted set or stream").await?)
-        })
-    }
-
     /// A number for the shard of each key, as they lie now.
     fn shards(&self, keys: &[Key]) -> Vec<usize>;
 
@@ -201,7 +180,7 @@ pub trait Keyspace: Send + Sync + 'static {
     /// All mutations or none; their keys share a shard.
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome>;
 
-    /// Returns records of any shards as they were at one moment. It needs `Feature::Transactions`.
+    /// Returns records of any shards as they were at one moment.
     fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>>;
 
     /// Like `get_atomic`, but a site that receives the table through a link answers from its own copy, or refuses.
@@ -209,7 +188,7 @@ pub trait Keyspace: Send + Sync + 'static {
         self.get_atomic(keys, values)
     }
 
-    /// Like `write` for any shards. It needs `Feature::Transactions`. A check that fails is reported as a failed condition whose
+    /// Like `write` for any shards. A check that fails is reported as a failed condition whose
     /// index is the length of the batch.
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome>;
 

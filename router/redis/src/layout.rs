@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use undb_sdk::{Batch, Check, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::{Feature, KeyPrefixes};
+use undb_types::KeyPrefixes;
 
 pub use undb_sdk::hash_tags::{named, placed, slot};
 
@@ -48,14 +48,6 @@ impl Keyspace for Tagged {
 
     fn scope(&self) -> Scope {
         self.0.scope()
-    }
-
-    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
-        self.0.has_feature(feature)
-    }
-
-    fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
-        self.0.hold_splits(keys.into_iter().map(placed).collect())
     }
 
     fn take_turn(

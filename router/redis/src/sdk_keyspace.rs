@@ -54,10 +54,6 @@ impl Keyspace for Table {
         (xxh3_64_with_seed(self.name().as_bytes(), self.id()) as usize, 0)
     }
 
-    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
-        Box::pin(async move { Ok(Table::hold_splits(self).await?) })
-    }
-
     fn take_turn(
         self: Arc<Self>,
         keys: Vec<Key>,
@@ -97,10 +93,8 @@ impl Keyspace for Table {
     fn marks(&self, keys: Vec<Key>, action: Marks) -> Answer<'_, Vec<u32>> {
         Box::pin(async move {
             match Table::marks(self, &keys, action).await.map_err(Failure::from) {
-                // Stores without transactions keep no marks, and neither does a standby site.
-                Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => {
-                    Ok(vec![0; keys.len()])
-                }
+                // A standby site keeps no marks.
+                Err(Failure(_, ErrorCode::NotPrimary, _)) => Ok(vec![0; keys.len()]),
                 marks => marks,
             }
         })

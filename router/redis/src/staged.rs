@@ -1,5 +1,5 @@
 //! Several commands as one write: they run against the table as they found it, what they write stays
-//! here, and all of it is sent as one batch at the end. From cluster level 4 on, the batch may span shards.
+//! here, and all of it is sent as one batch at the end. The batch may span shards.
 //!
 //! ```text
 //! read   own write, else what was read before, else the table: remembered with its version
@@ -50,7 +50,7 @@ mod pages;
 mod registration;
 mod validation;
 
-pub use copies::{CHECKED_FIELDS_MAX, Copied};
+pub use copies::Copied;
 pub use effects::Effects;
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
@@ -58,7 +58,7 @@ pub use pages::{PageSource, is_refusal};
 pub use registration::Registration;
 
 use crate::Failure;
-use crate::collection::len_of;
+use crate::collection::only_drains;
 use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, same_hash_key, top, unless_hash};
 use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
@@ -72,7 +72,7 @@ use undb_sdk::{
     Batch, Change, Check, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record,
     VIEW_KEYS_MAX, WriteOutcome,
 };
-use undb_types::{Feature, KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
+use undb_types::{KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
@@ -179,8 +179,8 @@ impl State {
         before.is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
     }
 
-    /// Returns true if every record that is put is a collection or hash that has become shorter, or a hash that has only
-    /// changed its format.
+    /// Returns true if every record that is put is a collection that is being drained, a hash that has become shorter, or a hash
+    /// that has only changed its format.
     fn is_shrinking(&self) -> bool {
         let has_shrunk = |old: &Record, new: &Record| match (old.kind, new.kind) {
             (KIND_HASH, KIND_HASH) => match (Hash::decode(&old.value), Hash::decode(&new.value)) {
@@ -189,7 +189,7 @@ impl State {
                 }
                 _ => false,
             },
-            _ => len_of(old).zip(len_of(new)).is_some_and(|(old, new)| new < old),
+            _ => only_drains(old, new),
         };
         self.records.values().all(|staging| match &staging.written {
             Some(Written { record: Some(new), only_expiry: false, .. }) => {
@@ -291,7 +291,7 @@ impl Staged {
     }
 
     /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are. Hashes
-    /// must still be unchanged. Below cluster level 4, a hash that is created in between leaves its fields behind.
+    /// must still be unchanged.
     pub fn relax_probed_keys(&self) {
         self.state.lock().is_relaxed = true;
     }
@@ -511,11 +511,6 @@ impl Staged {
         }
     }
 
-    /// Returns true if the stores take transactions across shards, and kind guards.
-    async fn is_at_level_4(&self) -> bool {
-        self.source.level.allows(&**self.registry(), Feature::Transactions).await
-    }
-
     /// Returns a number for the shard of each key.
     fn shards_of(&self, keys: &[Key]) -> Vec<usize> {
         let have_one_hash_key = same_hash_key(&*self.table, keys.iter().map(|key| &key.hash));
@@ -525,8 +520,7 @@ impl Staged {
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
         let dropped = self.stage_dropped_fields().await?;
-        let is_at_level_4 = self.is_at_level_4().await;
-        let is_guarded = is_at_level_4 && self.state.lock().is_relaxed;
+        let is_guarded = self.state.lock().is_relaxed;
         let (batch, bytes, is_shrinking) = {
             let state = self.state.lock();
             if let Some(failure) = state.failure.clone() {
@@ -537,12 +531,6 @@ impl Staged {
             }
             if state.is_torn {
                 return Ok(Committed::Again);
-            }
-            if state.has_created_key && !state.listings.is_empty() && !is_at_level_4 {
-                return Err(Failure::new(
-                    "ERR a script or transaction that calls KEYS or SCAN cannot create a key below cluster level 4; list the \
-                     keys in a separate command",
-                ));
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
             let is_one_moment = state.records.len() <= 1 || state.moments <= 1 || self.is_at_snapshot();
@@ -567,8 +555,7 @@ impl Staged {
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
         // Reads are cheaper than locks in several shards.
-        if is_at_level_4
-            && dropped.is_empty()
+        if dropped.is_empty()
             && batch.iter().all(Mutation::is_check)
             && !self.must_check_listings()
             && self.shards_of(&keys).contains(&1)
@@ -576,11 +563,7 @@ impl Staged {
             return Box::pin(self.validate()).await;
         }
         self.register_dropped(&dropped).await;
-        let written = self.write_with_pages(batch, bytes, is_shrinking, is_at_level_4).await;
-        let Some(written) = self.source.level.unless_refused(Feature::Transactions, written) else {
-            return Ok(Committed::Again);
-        };
-        match written {
+        match self.write_with_pages(batch, bytes, is_shrinking).await {
             Ok(WriteOutcome::Applied(changes)) => self.state.lock().committed = (keys, changes),
             Ok(WriteOutcome::ConditionFailed { index, .. }) => {
                 let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
@@ -589,6 +572,7 @@ impl Staged {
             Err(Failure(_, ErrorCode::WrongKind, _)) if is_guarded => return Ok(Committed::Again),
             Err(failure) => return Err(failure),
         }
+        self.release_copies().await;
         self.unmark_sources().await;
         self.remove_dropped(dropped).await;
         Ok(Committed::Done)

@@ -228,21 +228,15 @@ async fn a_hash_of_thirty_thousand_fields_replaces_another() {
 
 #[tokio::test]
 #[ignore = "slow: runs with --ignored, and in the scheduled run"]
-async fn past_the_limits_a_strict_proxy_refuses_a_del_and_answers_an_exists_from_a_snapshot() {
+async fn past_the_limits_a_write_is_refused_and_an_exists_reads_a_snapshot() {
     let world = World::start(2).await;
-    let config = undb_proxy::Config {
-        resp: "127.0.0.1:0".into(),
-        http: "127.0.0.1:0".into(),
-        endpoints: vec![world.dev.api.clone()],
-        tables: vec![world.table.name().into()],
-        require_atomic_multi_key: true,
-        ..Default::default()
-    };
-    let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
-    let redis = must(RedisClient::connect(&proxy.resp, world.table.name()).await);
+    let redis = world.connect().await;
     must(redis.query_patiently::<()>("MSET 0 v 7 v 250000 v").await);
     let keys: String = (0..=undb_types::TRANSACTION_RECORDS_MAX).map(|n| format!(" {n}")).collect();
-    let refusal = redis.run(&format!("DEL{keys}")).await.expect_err("it needs parts");
-    assert!(format!("{refusal:#}").contains("require_atomic_multi_key"));
+    let pairs: String = (0..36).map(|n| format!(" {n} {}", "x".repeat(1 << 20))).collect();
+    for line in [format!("DEL{keys}"), format!("MSET{pairs}")] {
+        let refusal = redis.run(&line).await.expect_err("it exceeds a transaction");
+        assert!(format!("{refusal:#}").contains("split it into commands"));
+    }
     assert_eq!(must(redis.query_patiently::<i64>(&format!("EXISTS{keys}")).await), 3);
 }

@@ -266,9 +266,7 @@ async fn without_a_token_an_unused_connection_is_a_client() {
 #[tokio::test]
 async fn large_answers_are_refused_while_clients_leave_much_unread() {
     let (mut connection, mut client) = sent("");
-    // The value must be one record.
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
-    assert_eq!(client.ask("SETRANGE k 2000000 x").await, ":2000001");
+    client.ask_args(vec!["SET".into(), "k".into(), vec![b'x'; 2_000_001].into()]).await;
     let _others = client.shared.room.reserve_kept(255 << 20);
     connection.input.extend_from_slice(b"GET k\r\nSTRLEN k\r\nGETDEL k\r\n");
     connection.has_more = true;
@@ -301,8 +299,6 @@ async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
     let value = "x".repeat(512 << 10);
     for read in ["GET large\r\n", "GETRANGE large 0 -1\r\n"] {
         let (mut connection, mut client) = sent("");
-        // The value must be one record.
-        client.memory.is_at_level_3.store(true, Ordering::Relaxed);
         client.ask_args(vec!["SET".into(), "large".into(), value.clone().into()]).await;
         // This is the state after many small replies, with a lower limit than usual.
         connection.answer_bytes = 8;

@@ -165,9 +165,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_counts_until_it_is_taken() {
         let mut client = Client::new(None);
-        // A scan shows the value only if it is one record.
-        client.memory.is_at_level_3.store(true, std::sync::atomic::Ordering::Relaxed);
-        client.ask(&format!("SETRANGE k {} x", LARGE - 1)).await;
+        client.ask_args(vec!["SET".into(), "k".into(), vec![0; LARGE].into()]).await;
         let router = super::super::router(client.shared.clone(), Router::new());
         for path in [K, "/v1/tables/default/scan"] {
             let request = Request::builder().uri(path).body(Body::empty()).expect("valid");

@@ -61,7 +61,7 @@ use std::time::Duration;
 use undb_runtime::listen::http::{OTHER_HOST, is_for_this_machine};
 use undb_runtime::listen::{Peer, Standing};
 use undb_sdk::{Change, ErrorCode, Expect, Kind, Mutation, PutOptions, Record, WriteOutcome};
-use undb_types::{Feature, VALUE_BYTES_MAX};
+use undb_types::VALUE_BYTES_MAX;
 use wanted::Wanted;
 
 const OPENAPI: &str = include_str!("openapi.json");
@@ -448,12 +448,8 @@ async fn remove(
     let (table, key) = path.decode(query.key_encoding)?;
     let wanted = Wanted::from(&headers)?;
     let cx = open(&shared, &who, &table).await?;
-    let hash = if cx.allows(Feature::KindGuards).await { None } else { cx.hash_at(&key).await? };
     let Some(change) = change(&cx, Mutation::delete(top(&key)), &wanted).await? else {
         return Ok(not_as_wanted());
     };
-    if let Some(hash) = hash {
-        cx.drop_generation(&key, hash).await;
-    }
     Ok(if change.existed { StatusCode::NO_CONTENT.into_response() } else { absent() })
 }

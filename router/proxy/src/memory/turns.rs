@@ -3,7 +3,7 @@
 use super::Memory;
 use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
-use futures::future::{BoxFuture, ready};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::timeout;
 use undb_sdk::{Batch, Check, Key, Mutation, Partitioning, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::{Feature, KeyPrefixes};
+use undb_types::KeyPrefixes;
 
 /// Nobody waits longer, as if the turn of a holder that has stopped had expired.
 const LEASE: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub async fn take(memory: Arc<Memory>, keys: Vec<Key>, mode: TurnMode, extent: T
     memory.granted_turns.fetch_add(1, Relaxed);
     let held = Arc::new(Mutex::new(guards));
     let omits_read_only_keys = memory.long_turns_omit_keys.load(Relaxed) && extent.is_long;
-    let keys = Arc::new(Handle { memory, held: Arc::downgrade(&held), is_at_level_3: false });
+    let keys = Arc::new(Handle { memory, held: Arc::downgrade(&held) });
     Some(Turn {
         keys,
         was_contended,
@@ -76,17 +76,11 @@ pub async fn take(memory: Arc<Memory>, keys: Vec<Key>, mode: TurnMode, extent: T
     })
 }
 
-/// Returns the table for a proxy that has not yet learnt that the cluster has left level 3.
-pub fn at_level_3(memory: Arc<Memory>) -> Arc<dyn Keyspace> {
-    Arc::new(Handle { memory, held: Weak::new(), is_at_level_3: true })
-}
-
 /// The table as one client sees it.
 struct Handle {
     memory: Arc<Memory>,
     /// Its turn.
     held: Weak<Held>,
-    is_at_level_3: bool,
 }
 
 impl Handle {
@@ -134,14 +128,6 @@ impl Keyspace for Handle {
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
         self.memory.view(keys)
-    }
-
-    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
-        if self.is_at_level_3 {
-            Box::pin(ready(feature.level() <= 3))
-        } else {
-            self.memory.has_feature(feature)
-        }
     }
 
     fn take_turn(

@@ -4,6 +4,7 @@ mod busy;
 mod commits;
 mod copies;
 mod errors;
+mod full;
 mod hashes;
 mod large;
 mod limits;
@@ -19,7 +20,6 @@ use crate::Failure;
 use crate::collection::{End, List, SortedSet, collect};
 use crate::command::{Context, Job, command};
 use crate::keyspace::{Keyspace, Walk};
-use crate::memory::at_level_3;
 use crate::resp::Reply;
 use crate::tests::Client;
 use bytes::Bytes;
@@ -37,12 +37,9 @@ fn context(client: &Client) -> Context {
     Context { collections: Default::default(), ..Context::new(&client.shared, client.memory.clone()) }
 }
 
-/// Returns the context of another proxy, which believes that the cluster is at level 3.
-fn context_at_level_3(client: &Client) -> Context {
-    Context {
-        collections: Default::default(),
-        ..Context::new(&client.shared, at_level_3(client.memory.clone()))
-    }
+/// Returns the context of the CLI with a user who may not write the registry.
+fn context_without_registry(client: &Client) -> Context {
+    Context { collections: super::without_registry(), ..context(client) }
 }
 
 /// Runs a command, and returns how many of the table's records it has written, and the bytes of their values.
@@ -203,16 +200,16 @@ async fn a_crash_at_any_write_of_a_large_commit_leaves_the_old_or_the_new_list()
 }
 
 #[tokio::test]
-async fn deleting_or_expiring_a_large_collection_is_one_write_and_its_pages_go_later() {
+async fn deleting_or_expiring_a_large_collection_is_one_write_and_its_pages_go_at_the_next_visit() {
     for command in ["DEL k", "PEXPIRE k 1000", "SET k v PX 1000"] {
         let mut client = Client::new(None);
         push(&client, 300).await.expect("a commit");
         let writes = client.memory.writes();
         client.ask(command).await;
         assert_eq!(client.memory.writes(), writes + 1, "{command}");
+        assert!(client.memory.live_len() > 300);
+        client.memory.now_ms.fetch_add(1000, Relaxed);
         collect(&*client.memory, None).await.expect("a table in memory");
-        assert!(client.memory.live_len() > 300, "the registry's entry is too young");
-        collect_everything(&client).await;
         assert_eq!(client.memory.live_len(), 0, "{command}");
     }
 }
@@ -263,17 +260,6 @@ async fn a_range_by_member_allows_scores_in_the_order_of_the_members() {
         assert_eq!(client.ask("ZRANGE z [b (d BYLEX").await, "*2 $1 b $1 c");
     }
     assert_eq!(client.ask("ZLEXCOUNT missing [a [z").await, ":0");
-}
-
-#[tokio::test]
-async fn below_level_4_keys_without_a_common_tag_must_share_a_shard() {
-    let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Relaxed);
-    assert_eq!(client.ask("SADD a 1").await, ":1");
-    assert_eq!(client.ask("SMOVE a b 1").await, ":1");
-    assert_ne!(client.memory.holds.load(Relaxed), 0);
-    assert!(client.ask("SMOVE b far:c 1").await.starts_with("-CROSSSLOT"));
-    assert_eq!(client.ask("SMEMBERS b").await, "*1 $1 1");
 }
 
 #[tokio::test]

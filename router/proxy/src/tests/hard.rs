@@ -237,9 +237,8 @@ async fn what_is_persisted_or_prolonged_outlives_the_tables_default_expiry() {
 }
 
 #[tokio::test]
-async fn below_level_4_a_hash_that_expires_leaves_no_fields() {
-    let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
+async fn without_the_registry_a_hash_that_expires_leaves_no_fields() {
+    let mut client = Client::without_registry();
     client.expect(&[("HSET h f 1 g 2", ":2"), ("EXPIRE h 100", ":1"), ("HSET h i 3", ":1")]).await;
     client.expect(&[("HSET gone f 1", ":1"), ("EXPIRE gone -1", ":1")]).await;
     assert_eq!(client.memory.live_len(), 4);
@@ -284,22 +283,8 @@ async fn an_answer_is_bounded_while_it_is_built() {
 }
 
 #[tokio::test]
-async fn below_level_4_a_command_on_many_keys_works_in_parts() {
+async fn a_command_on_many_fields_counts_each_once() {
     let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
-    client.ask_long(&format!("MSET{}", named(5000, |n| format!("{n} v")))).await;
-    assert!(client.memory.keys_max.swap(0, Ordering::Relaxed) <= 1000);
-    let keys = named(5000, |n| n.to_string());
-    for (name, want) in [("EXISTS", ":5000"), ("TOUCH", ":5000"), ("MGET", "*5000"), ("UNLINK", ":5000")] {
-        assert!(client.ask_long(&format!("{name}{keys}")).await.starts_with(want), "{name}");
-        assert!(client.memory.keys_max.load(Ordering::Relaxed) <= 256, "{name}");
-    }
-}
-
-#[tokio::test]
-async fn a_command_on_many_fields_works_in_parts() {
-    let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     let pairs = named(2000, |n| format!("f{n} v"));
     assert_eq!(client.ask_long(&format!("HSET h{pairs} f0 last")).await, ":2000");
     client.expect(&[("HLEN h", ":2000"), ("HGET h f0", "$4 last")]).await;
@@ -323,17 +308,16 @@ async fn time_is_that_of_the_stores() {
 }
 
 #[tokio::test]
-async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live_as_long_as_their_hash() {
+async fn without_the_registry_an_interrupted_expire_loses_no_field() {
     for steps in 1.. {
-        let mut client = Client::new(None);
-        client.memory.is_at_level_3.store(true, Ordering::Relaxed);
+        let mut client = Client::without_registry();
         client.ask_long(&format!("HSET h{}", named(1900, |n| format!("f{n:04} v")))).await;
         client.expect(&[("EXPIRE h 40", ":1")]).await;
         // Writes come between all steps only if there are no turns.
         client.memory.lacks_turns.store(true, Ordering::Relaxed);
         // Another proxy advances by one write for each poll, and dies when it is dropped.
         let other = Context {
-            collections: Default::default(),
+            collections: super::without_registry(),
             ..Context::new(&client.shared, client.memory.clone())
         };
         let mut expire = command(b"expire").expect("known").call(other, words("EXPIRE h 3600"));
@@ -359,21 +343,5 @@ async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live
             client.pass_ms(3_600_000);
             return assert_eq!(client.memory.live_len(), 0, "no field outlives the hash");
         }
-    }
-}
-
-#[tokio::test]
-async fn an_error_of_a_command_that_runs_in_parts_says_what_was_applied() {
-    let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
-    for line in ["MSET a 1 far:b 2 remote:c 3", "DEL a far:b remote:c"] {
-        *client.memory.writes_left.lock() = Some(2);
-        let reply = client.ask(line).await;
-        assert!(reply.contains("was applied in part, to at least 2 of its 3 keys"), "{line}: {reply}");
-    }
-    *client.memory.writes_left.lock() = Some(0);
-    for line in ["MSET a 1", "DEL a"] {
-        let reply = client.ask(line).await;
-        assert!(reply.starts_with('-') && !reply.contains("in part"), "{line}: {reply}");
     }
 }

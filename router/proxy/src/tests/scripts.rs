@@ -42,14 +42,11 @@ async fn a_script_reads_its_own_writes_and_gets_the_types_of_its_protocol() {
 }
 
 #[tokio::test]
-async fn below_level_4_a_transaction_that_lists_keys_can_change_and_delete_but_not_create_them() {
-    const REFUSAL: &str = "-ERR a script or transaction that calls KEYS or SCAN cannot create a key";
+async fn a_transaction_that_lists_keys_can_change_and_delete_them() {
     let steps = [
         ("MSET a:1 v a:2 v b:1 v", "+OK"),
         ("HSET a:3 f v", ":1"),
         (r#"EVAL "redis.call('del', 'a:1') return redis.call('keys', 'a:*')" 0"#, "*2 $3 a:2 $3 a:3"),
-        (r#"EVAL "if #redis.call('keys', 'l:*') == 0 then redis.call('set', 'l:1', 'v') end" 0"#, REFUSAL),
-        (r#"EVAL "redis.call('del', 'b:1') redis.call('set', 'c', 'v') redis.call('scan', 0)" 0"#, REFUSAL),
         (r#"EVAL "return redis.call('del', unpack(redis.call('keys', ARGV[1])))" 0 a:*"#, ":2"),
         ("MULTI", "+OK"),
         ("APPEND b:1 w", "+QUEUED"),
@@ -57,7 +54,6 @@ async fn below_level_4_a_transaction_that_lists_keys_can_change_and_delete_but_n
         ("EXEC", "*2 :2 *2 $1 0 *1 $3 b:1"),
     ];
     let mut client = Client::new(None);
-    client.memory.is_at_level_3.store(true, std::sync::atomic::Ordering::Relaxed);
     expect(&mut client, &steps).await;
 }
 

@@ -1,6 +1,6 @@
 //! A table as far as it is one user's: every call is judged by the ticket that counts at that moment.
 
-use super::{User, Who};
+use super::User;
 use crate::Failure;
 use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
@@ -38,11 +38,6 @@ impl Guarded {
         };
         self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
         Ok(mutations)
-    }
-
-    async fn hold_splits_as_user(&self) -> Result<(), Failure> {
-        let Some(table) = self.keys.table() else { return Ok(()) };
-        Ok(Who { user: Some(self.user.clone()), from: self.from }.hold_splits(&table).await?)
     }
 }
 
@@ -97,18 +92,6 @@ impl Keyspace for Guarded {
 
     fn scope(&self) -> Scope {
         (self.keys.scope().0, Arc::as_ptr(&self.user).addr())
-    }
-
-    /// A hold is a permanent change of the table, so neither a reader nor a command that may yet be denied causes one. If the
-    /// user may write only some of the keys, `write` records the hold once it has allowed the commit.
-    fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
-        Box::pin(async move {
-            let pass = self.user.pass(&self.table).await?;
-            if keys.iter().all(|key| pass.allows_hash_key(Verb::Write, &key.hash)) {
-                self.hold_splits_as_user().await?;
-            }
-            Ok(())
-        })
     }
 
     fn take_turn(
@@ -182,14 +165,6 @@ impl Keyspace for Guarded {
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
         Box::pin(async move {
             let mutations = self.allow_batch(batch).await?;
-            // Only below cluster level 4 does a transaction commit through this call.
-            if mutations.iter().any(Mutation::is_check) && !mutations.iter().all(Mutation::is_check) {
-                let pass = self.user.pass(&self.table).await?;
-                // A key that the user cannot write differs from the keys that this batch writes.
-                if mutations.iter().any(|one| !pass.allows_hash_key(Verb::Write, of_mutation(one))) {
-                    self.hold_splits_as_user().await?;
-                }
-            }
             self.keys.write(mutations.into_iter().collect()).await
         })
     }

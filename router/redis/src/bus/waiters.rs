@@ -17,7 +17,7 @@
 //! | The key changed before the relay knew of the waiter, or the relay has moved | When the relay registers the key |
 //! | The writer did not know yet that somebody waits, or was not connected | When that proxy learns it; it then wakes all keys |
 //! | The writer's proxy died after its commit | When its stream ends, and three more times in the next 1.5 seconds |
-//! | The relay is unreachable, or the store is too old | Every 500 ms |
+//! | The relay is unreachable | Every 500 ms |
 //! | The writer is not a proxy, as in an import or a site link | Every 30 seconds |
 
 use super::handover::{Handover, Receipt, Signal};

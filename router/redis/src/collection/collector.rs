@@ -6,7 +6,7 @@
 //! ```text
 //! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
 //! ```
-//! The time of a hash or a paged string has the bit `LEVEL_4_ENTRY`.
+//! The time is 0 once the write that registered the generation has ended.
 //!
 //! Every proxy walks the registries of its tables. If a key's top record does not name an entry's generation, it never will
 //! again, because generations are not reused. The pages are removed first and the entry last, so a crash loses no work.
@@ -14,38 +14,40 @@
 //! ## The registry
 //!
 //! Pages have no TTL, because changing one would take time in proportion to the collection. The pages of an entry are removed
-//! once it is older than five minutes and its key no longer refers to them. This one mechanism covers `DEL`, expiry, `SET`,
-//! other APIs and crashes.
+//! once its key no longer refers to them. This one mechanism covers `DEL`, expiry, `SET`, other APIs and crashes. An entry
+//! whose write has not ended is left alone for five minutes, because its commit may yet arrive.
 //!
 //! The registry is one hash key, and so is in one shard. It has one entry of 16 bytes plus the key for each value with pages
-//! and each large hash. An entry is written once, when its value becomes large. Each proxy checks 256 entries of a table about
-//! every 30 seconds, and continues for as long as a tenth of them are garbage. Links and backups copy the registry like other
-//! records. The entry of a hash or a paged string has the highest bit of its time set, so proxies of release 3, which do not
-//! know these values, skip it.
+//! and each large hash. Each proxy checks 256 entries of a table about every 25 seconds. It continues for as long as a tenth of
+//! them are garbage, or the table is full. Links and backups copy the registry like other records.
 
 use super::head::{is_collection, summary};
-use super::{KIND_LIST, KIND_REGISTRY, KIND_STREAM, PageId};
+use super::{KIND_REGISTRY, PageId};
 use crate::Failure;
 use crate::command::{Hash, KIND_HASH, top};
 use crate::keyspace::{Fields, Found, Keyspace};
 use bytes::{Buf, Bytes};
+use futures::StreamExt;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use undb_runtime::Shutdown;
-use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions, Record};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record};
 
 /// The hash key of the registry.
 pub const REGISTRY: Bytes = Bytes::from_static(undb_types::redis_kind::REGISTRY);
-const INTERVAL: Duration = Duration::from_secs(30);
-/// A table with an empty registry is left alone for this many intervals.
-const IDLE_INTERVALS: u32 = 10;
+/// It leaves half of the minute within which a full table gets its space back for the removal itself.
+const INTERVAL: Duration = Duration::from_secs(25);
+/// How long one visit searches the registry of a full table that has little garbage.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
+/// How many tables are visited, and how many values of each are removed, concurrently.
+const CONCURRENCY: usize = 16;
 /// A younger entry may belong to a transaction that has yet to commit. It is far longer than `COMMIT_TIME_MAX`.
 const GRACE_MS: u64 = 5 * 60 * 1000;
 const ENTRIES_AT_ONCE: usize = 256;
-/// IMPORTANT: a proxy of level 3 takes every key that is no list, set, sorted set or stream for deleted, and would remove the
-/// pages of a live string. This bit puts the time of registration in the future, so such a proxy skips the entry.
+/// Earlier releases set this bit in the time of a hash or a paged string.
 const LEVEL_4_ENTRY: u64 = 1 << 63;
 
 fn entry_key(generation: u64) -> Key {
@@ -57,12 +59,14 @@ pub fn unregister(generation: u64) -> Mutation {
     Mutation::delete(entry_key(generation))
 }
 
-/// Returns the registry's entry for a generation of a value whose top record has this kind.
-pub fn register(key: &Bytes, generation: u64, kind: u32, now_ms: u64) -> Mutation {
-    let time = if (KIND_LIST..=KIND_STREAM).contains(&kind) { now_ms } else { now_ms | LEVEL_4_ENTRY };
-    let at = entry_key(generation);
-    let value = Bytes::from([&time.to_be_bytes()[..], key].concat());
-    Mutation::put_with(at, value, PutOptions::new().kind(KIND_REGISTRY).expiry(Expiry::Forever))
+/// Returns the registry's entry for a generation. The collector leaves it alone for five minutes from `time_ms`.
+pub fn register(key: &Bytes, generation: u64, time_ms: u64) -> Mutation {
+    let value = Bytes::from([&time_ms.to_be_bytes()[..], key].concat());
+    Mutation::put_with(
+        entry_key(generation),
+        value,
+        PutOptions::new().kind(KIND_REGISTRY).expiry(Expiry::Forever),
+    )
 }
 
 #[derive(Clone)]
@@ -70,7 +74,6 @@ struct Watched {
     keys: Arc<dyn Keyspace>,
     /// Where the next look at the registry begins.
     from: Option<Bytes>,
-    idle_intervals: u32,
 }
 
 /// The tables whose registries this proxy walks.
@@ -86,7 +89,7 @@ impl Collector {
             None => {
                 // Proxies begin at different places, so that more of them cover a large registry sooner.
                 let from = Some(Bytes::copy_from_slice(&rand::random::<[u8; 8]>()));
-                tables.insert(name.into(), Watched { keys, from, idle_intervals: 0 });
+                tables.insert(name.into(), Watched { keys, from });
             }
         }
     }
@@ -95,11 +98,9 @@ impl Collector {
     pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let work = async {
             loop {
-                tokio::time::sleep(INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;
+                tokio::time::sleep(INTERVAL.mul_f64(rand::random_range(0.8..1.2))).await;
                 let names: Vec<String> = self.0.lock().keys().cloned().collect();
-                for name in names {
-                    self.visit(&name).await;
-                }
+                futures::stream::iter(names).for_each_concurrent(CONCURRENCY, |name| self.visit(name)).await;
             }
         };
         tokio::select! {
@@ -108,52 +109,52 @@ impl Collector {
         }
     }
 
-    async fn visit(&self, name: &str) {
-        let Some(Watched { keys, mut from, mut idle_intervals }) = self.0.lock().get(name).cloned() else {
-            return;
-        };
-        if idle_intervals > 0 {
-            idle_intervals -= 1;
-        } else {
-            match collect(&*keys.at_primary().unwrap_or(keys), from.take()).await {
-                Ok(Progress::Empty) => idle_intervals = IDLE_INTERVALS,
-                Ok(Progress::Reached(next)) => from = next,
-                // A standby refuses, and so does a table that is unavailable or deleted.
-                Err(failure) => {
-                    tracing::debug!(table = name, reason = %failure.0, "failed to remove unused pages; retrying later");
-                    idle_intervals = IDLE_INTERVALS;
-                }
+    async fn visit(&self, name: String) {
+        let Some(Watched { keys, from }) = self.0.lock().get(&name).cloned() else { return };
+        match collect(&*keys.at_primary().unwrap_or(keys), from).await {
+            Ok(next) => {
+                self.0.lock().entry(name).and_modify(|table| table.from = next);
             }
-        }
-        if let Some(table) = self.0.lock().get_mut(name) {
-            (table.from, table.idle_intervals) = (from, idle_intervals);
+            Err(Failure(_, ErrorCode::TableNotFound, _)) => drop(self.0.lock().remove(&name)),
+            // A standby refuses, and so does a table that is unavailable.
+            Err(failure) => {
+                tracing::debug!(table = name, reason = %failure.0, "failed to remove unused pages; retrying later");
+            }
         }
     }
 }
 
-/// How far `collect` has come.
-pub enum Progress {
-    /// The registry has no entry.
-    Empty,
-    /// Where to continue, or `None` for the beginning.
-    Reached(Option<Bytes>),
-}
-
-/// Looks at the next part of a registry, and continues for as long as it finds much to remove.
-pub async fn collect(keys: &dyn Keyspace, mut from: Option<Bytes>) -> Result<Progress, Failure> {
+/// Looks at the next part of a registry, and continues for as long as it finds much to remove or the table is full. Returns where
+/// the next call should begin, or `None` for the beginning.
+pub async fn collect(keys: &dyn Keyspace, mut from: Option<Bytes>) -> Result<Option<Bytes>, Failure> {
+    let (began, mut has_skipped_start) = (Instant::now(), from.is_some());
     loop {
-        let is_beginning = from.is_none();
         let asked = Fields { hash: REGISTRY, prefix: Bytes::new(), from, values: true };
         let (entries, next) = keys.fields(asked, ENTRIES_AT_ONCE).await?;
-        if entries.is_empty() && is_beginning {
-            return Ok(Progress::Empty);
-        }
-        let removed = remove_unused(keys, &entries).await?;
-        if next.is_none() || removed * 10 < entries.len() {
-            return Ok(Progress::Reached(next));
+        let has_much_garbage = remove_unused(keys, &entries).await? * 10 >= entries.len();
+        let continues = match next {
+            None => std::mem::take(&mut has_skipped_start),
+            Some(_) => has_much_garbage || (began.elapsed() < SEARCH_TIME_MAX && is_full(keys).await),
+        };
+        if !continues {
+            return Ok(next);
         }
         from = next;
     }
+}
+
+/// Returns true if the table refuses puts because of its quota. The put that finds this out is never applied.
+async fn is_full(keys: &dyn Keyspace) -> bool {
+    let probe = register(&REGISTRY, 0, 0).when(Expect::Present);
+    keys.write(Batch::new().and(probe)).await.is_err_and(|failure| failure.1 == ErrorCode::TableFull)
+}
+
+/// An entry that no write in progress can need.
+#[derive(Clone)]
+struct Entry {
+    key: Bytes,
+    generation: u64,
+    version: u64,
 }
 
 /// Returns how many of the entries it has removed, together with their pages.
@@ -162,54 +163,61 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
     let due = |entry: &Found| {
         let (generation, mut key) = (entry.key.sort.clone().try_get_u64().ok()?, entry.record.value.clone());
         let is_old = now_ms.saturating_sub(key.try_get_u64().ok()? & !LEVEL_4_ENTRY) > GRACE_MS;
-        (is_old && entry.record.kind == KIND_REGISTRY).then(|| {
-            // An entry that has been renewed since it was read must stay.
-            (Mutation::delete(&entry.key).when(Expect::Version(entry.record.version)), generation, key)
-        })
+        let version = entry.record.version;
+        (is_old && entry.record.kind == KIND_REGISTRY).then_some(Entry { key, generation, version })
     };
-    let due: Vec<(Mutation, u64, Bytes)> = entries.iter().filter_map(due).collect();
-    let tops = keys.get(due.iter().map(|(_, _, key)| top(key)).collect(), false).await?;
-    let mut removed = 0;
-    for ((delete_entry, generation, key), found) in due.into_iter().zip(tops) {
-        if is_in_use(keys, &key, generation, found).await? {
-            continue;
+    let unused = unused_among(keys, entries.iter().filter_map(due).collect()).await?;
+    for part in unused.chunks(CONCURRENCY) {
+        let mut removals = Vec::with_capacity(part.len());
+        for entry in part {
+            removals.push(remove(keys, entry));
         }
-        // IMPORTANT: the top record is read again after a page has been seen. A restore loads one shard at a time, so a
-        // collection can arrive with all its pages long after its entry.
-        if let Some(prefix) = stored_parts(keys, &key, generation).await? {
-            let found = keys.get(vec![top(&key)], false).await?.pop().flatten();
-            if is_in_use(keys, &key, generation, found).await? {
-                continue;
-            }
-            keys.drop_fields(key, prefix).await?;
-        }
-        keys.write(Batch::new().and(delete_entry)).await?;
-        removed += 1;
+        join_all(removals).await.into_iter().collect::<Result<(), Failure>>()?;
     }
-    Ok(removed)
+    Ok(unused.len())
 }
 
-/// Returns true if the key still has this generation. `found` is its top record without the value.
-async fn is_in_use(
-    keys: &dyn Keyspace,
-    key: &Bytes,
-    generation: u64,
-    found: Option<Record>,
-) -> Result<bool, Failure> {
-    // The key may hold a large string by now, whose value is not read.
-    let has_parts = |record: &Record| is_collection(record) || record.kind == KIND_HASH;
-    if !found.as_ref().is_some_and(has_parts) {
-        return Ok(false);
+/// Removes the pages of an entry, and then the entry.
+async fn remove(keys: &dyn Keyspace, entry: &Entry) -> Result<(), Failure> {
+    // IMPORTANT: the top record is read again after a page has been seen. A restore loads one shard at a time, so a
+    // collection can arrive with all its pages long after its entry.
+    if let Some(prefix) = stored_parts(keys, &entry.key, entry.generation).await? {
+        if unused_among(keys, vec![entry.clone()]).await?.is_empty() {
+            return Ok(());
+        }
+        keys.drop_fields(entry.key.clone(), prefix).await?;
     }
-    let Some(record) = keys.get(vec![top(key)], true).await?.pop().flatten().filter(has_parts) else {
-        return Ok(false);
-    };
-    let current = match record.kind {
-        KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.generation),
-        _ => summary(&record).map(|(current, _)| current),
-    };
-    // A top record of a later format is assumed to use the generation.
-    Ok(current.is_none_or(|current| current == generation))
+    // An entry that has been renewed since it was read must stay.
+    let delete = unregister(entry.generation).when(Expect::Version(entry.version));
+    keys.write(Batch::new().and(delete)).await.map(drop)
+}
+
+/// Returns the entries whose keys no longer have their generations.
+async fn unused_among(keys: &dyn Keyspace, entries: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
+    let read =
+        |entries: &[Entry], values| keys.get(entries.iter().map(|entry| top(&entry.key)).collect(), values);
+    let has_parts = |record: &Record| is_collection(record) || record.kind == KIND_HASH;
+    let (mut candidates, mut unused) = (Vec::new(), Vec::new());
+    // A key may hold a large string by now, whose value is not read.
+    let heads = if entries.is_empty() { Vec::new() } else { read(&entries, false).await? };
+    for (entry, head) in entries.into_iter().zip(heads) {
+        if head.as_ref().is_some_and(has_parts) { candidates.push(entry) } else { unused.push(entry) }
+    }
+    let tops = if candidates.is_empty() { Vec::new() } else { read(&candidates, true).await? };
+    for (entry, record) in candidates.into_iter().zip(tops) {
+        let is_in_use = record.filter(has_parts).is_some_and(|record| {
+            let current = match record.kind {
+                KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.generation),
+                _ => summary(&record).map(|(current, _)| current),
+            };
+            // A top record of a later format is assumed to use the generation.
+            current.is_none_or(|current| current == entry.generation)
+        });
+        if !is_in_use {
+            unused.push(entry);
+        }
+    }
+    Ok(unused)
 }
 
 /// Returns what the sort keys of the generation's pages or fields begin with, if it has any.

@@ -32,6 +32,21 @@ pub fn len_of(record: &Record) -> Option<u64> {
     summary(record).map(|(_, len)| len)
 }
 
+/// Returns true if the write that turns one top record into another adds no element to the collection. The consumer groups of a
+/// stream may grow, because its workers must take entries before they can remove them.
+pub fn only_drains(old: &Record, new: &Record) -> bool {
+    let Some(((old_generation, old_len), (generation, len))) = summary(old).zip(summary(new)) else {
+        return false;
+    };
+    // The header of a stream changes with each entry that is added.
+    fn header(record: &Record) -> Option<&[u8]> {
+        take_sized(&mut record.value.get(18..)?)
+    }
+    let is_same_stream =
+        new.kind == KIND_STREAM && generation == old_generation && header(new) == header(old);
+    len < old_len || is_same_stream || new.value == old.value
+}
+
 /// Estimates the size of a collection's pages from its top record, assuming that they are two thirds full.
 pub fn estimate_bytes(record: &Record) -> u64 {
     const PAGE: u64 = PAGE_BYTES as u64 * 2 / 3;
@@ -130,11 +145,10 @@ impl Head {
             let (root, has_pages) = tree.save().await?;
             put_sized(&mut roots, &root);
             if has_pages && !std::mem::replace(&mut self.is_registered, true) {
-                staged.register(key, *generation, self.kind);
+                staged.register(key, *generation);
             }
         }
         if self.is_new {
-            cx.whole.admit_collections().await?;
             cx.remove(key).await?;
             // Clients block only on keys that do not exist, or on streams.
             cx.wake(key);

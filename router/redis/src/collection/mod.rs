@@ -43,8 +43,8 @@ mod tree;
 mod walk;
 
 pub use cache::{PageCache, PageId};
-pub use collector::{Collector, Progress, REGISTRY, collect, register, unregister};
-pub use head::{copy, estimate_bytes, is_collection, len_of};
+pub use collector::{Collector, REGISTRY, collect, register, unregister};
+pub use head::{copy, estimate_bytes, is_collection, len_of, only_drains};
 pub use list::{End, List};
 pub(crate) use rdb::RdbPieces;
 pub use scanned::ScannedCollection;

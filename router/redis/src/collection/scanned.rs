@@ -58,10 +58,6 @@ impl ScannedCollection {
     /// Replaces whatever the key holds, inside a transaction. `options` are those of the top record.
     pub async fn replace(&self, cx: &Context, key: &Bytes, options: PutOptions) -> Outcome {
         let (staged, has_pages) = (cx.transaction()?, !self.pages.is_empty());
-        cx.whole.admit_collections().await?;
-        if let Some(table) = cx.whole.table().filter(|_| options.kind == super::KIND_PAGED_STRING) {
-            table.require_level(undb_types::Feature::PagedStrings, "a paged string").await?;
-        }
         // The collector may be removing the pages of the original generation, so only a single new record keeps it.
         let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
         let generation = if is_absent && !has_pages { self.generation } else { rand::random() };
@@ -70,7 +66,7 @@ impl ScannedCollection {
         head[REGISTERED] = has_pages.into();
         if has_pages {
             staged.replace_pages(key, generation, self.pages.clone(), Vec::new())?;
-            staged.register(key, generation, options.kind);
+            staged.register(key, generation);
         }
         cx.remove(key).await?;
         cx.keys.write(Batch::new().and(Mutation::put_with(top(key), Bytes::from(head), options))).await?;

@@ -2,13 +2,13 @@
 
 use super::args::{integer, is};
 use super::hash::expiry::mark_as_copying;
-use super::hash::{fields_of, new_hash};
+use super::hash::new_hash;
 use super::model::{Hash, Item, field_name, same_expiry, top};
 use super::{Context, FIELDS_MAX, Outcome};
 use crate::Failure;
 use crate::keyspace::Fields;
 use crate::resp::Reply;
-use crate::staged::{CHECKED_FIELDS_MAX, Copied};
+use crate::staged::Copied;
 use bytes::Bytes;
 use undb_sdk::{Batch, Mutation, PutOptions};
 
@@ -116,15 +116,6 @@ async fn fields_for_commit(
     key: &Bytes,
     hash: Hash,
 ) -> Result<Option<Vec<(Bytes, Bytes)>>, Failure> {
-    if !cx.allows_large_hashes().await {
-        if hash.len > CHECKED_FIELDS_MAX {
-            return Err(Failure::new(format!(
-                "ERR a hash of more than {CHECKED_FIELDS_MAX} fields cannot be renamed or copied below cluster level 4; \
-                 finish the upgrade"
-            )));
-        }
-        return fields_of(cx, key, hash, true).await.map(Some);
-    }
     if hash.len > FIELDS_MAX as u64 {
         return Ok(None);
     }

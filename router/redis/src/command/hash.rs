@@ -10,7 +10,7 @@
 //! | Hash | The fields' TTL | `EXPIRE` | The fields of an expired hash |
 //! |---|---|---|---|
 //! | Up to 64 fields | That of the hash | One commit of all records | Expire with it |
-//! | Larger, from cluster level 4 on | None | Writes the header | Are removed through the registry |
+//! | Larger | None | Writes the header | Are removed through the registry |
 //!
 //! A hash is converted to the second form when it grows past the bound, or at its next `EXPIRE`. If it has a TTL and more than
 //! 900 fields, the proxy first marks the header, so that no further field gets a TTL. It then removes the fields' TTLs, and
@@ -23,7 +23,7 @@
 //! the key holds a hash, and the proxy then repeats it as a transaction. For the gateway, the proxy registers the hash instead,
 //! and repeats the write.
 //!
-//! A small hash is in no registry, so the store removes its fields when an SDK replaces its header. Some stay below cluster level 5,
+//! A small hash is in no registry, so the store removes its fields when an SDK replaces its header. Some stay from earlier releases,
 //! or after a very large write. `SCAN`, `KEYS` and `DBSIZE` pass these fields anyway, and enter their generation in the registry.
 
 pub mod expiry;
@@ -34,9 +34,9 @@ mod streamed;
 pub use shrunk::ShrunkHashes;
 
 use super::args::{integer, is, parse_integer};
-use super::model::{Hash, HashFormat, Item, KIND_HASH, field_name, top};
+use super::model::{Hash, HashFormat, Item, field_name, top};
 use super::number::{add_float, check_increment};
-use super::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX, Outcome};
+use super::{ANSWER_BYTES_MAX, Contender, Context, Outcome};
 use crate::Failure;
 use crate::keyspace::Fields;
 use crate::layout::placed;
@@ -150,7 +150,7 @@ pub async fn new_hash(cx: &Context, key: &Bytes, len: u64) -> Result<Hash, Failu
     if len <= SMALL_LEN_MAX || !cx.allows_large_hashes().await {
         return Ok(hash);
     }
-    staged.register(key, hash.generation, KIND_HASH);
+    staged.register(key, hash.generation);
     Ok(Hash { format: HashFormat::Registered, ..hash })
 }
 
@@ -161,53 +161,40 @@ fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Fail
     Ok(args[2..].as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), Some(pair[1].clone()))).collect())
 }
 
-/// Sets fields, removes those without a value, and returns how many have come or gone. If one commit cannot hold them,
-/// and `streamed` cannot replace the hash, they are changed in parts.
+/// Sets fields, removes those without a value, and returns how many have come or gone. If one commit cannot hold them, it
+/// replaces the hash by a changed copy.
 async fn change_fields(cx: &Context, key: &Bytes, fields: &[(Bytes, Option<Bytes>)]) -> Result<i64, Failure> {
-    let (mut rest, mut all_changed) = (fields, 0);
-    while !rest.is_empty() {
-        let len =
-            part_len(cx, key, rest, |(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len)).await;
-        if len < rest.len()
-            && rest.len() == fields.len()
-            && let Some(changed) = Box::pin(streamed::change_fields(cx, key, fields)).await?
-        {
-            return Ok(changed);
-        }
-        let part = rest[..len].to_vec();
-        let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
-        let changed = change(cx, key, &names, false, move |records| {
-            let met = || part.iter().zip(records);
-            let differing = met().filter(|((_, value), record)| value.is_some() != record.is_some());
-            // One that is named twice comes or goes once.
-            let changed = differing.map(|((name, _), _)| name).collect::<BTreeSet<_>>().len() as i64;
-            let wanted = met().filter(|((_, value), record)| value.is_some() || record.is_some());
-            Ok(Change {
-                fields: wanted.map(|(field, _)| field.clone()).collect(),
-                answer: Reply::Int(changed),
-            })
-        });
-        let Reply::Int(changed) = changed.await? else { return Err(Failure::INTERRUPTED) };
-        (rest, all_changed) = (&rest[len..], all_changed + changed);
+    let size = |(name, value): &(Bytes, Option<Bytes>)| name.len() + value.as_ref().map_or(0, Bytes::len);
+    if !cx.is_staged() && part_len(key, fields, size) < fields.len() {
+        return Box::pin(streamed::change_fields(cx, key, fields)).await;
     }
-    Ok(all_changed)
+    let fields = fields.to_vec();
+    let names: Vec<Bytes> = fields.iter().map(|(name, _)| name.clone()).collect();
+    let changed = change(cx, key, &names, false, move |records| {
+        let met = || fields.iter().zip(records);
+        let differing = met().filter(|((_, value), record)| value.is_some() != record.is_some());
+        // One that is named twice comes or goes once.
+        let changed = differing.map(|((name, _), _)| name).collect::<BTreeSet<_>>().len() as i64;
+        let wanted = met().filter(|((_, value), record)| value.is_some() || record.is_some());
+        Ok(Change { fields: wanted.map(|(field, _)| field.clone()).collect(), answer: Reply::Int(changed) })
+    });
+    let Reply::Int(changed) = changed.await? else { return Err(Failure::INTERRUPTED) };
+    Ok(changed)
 }
 
 /// Returns how many of the fields one commit takes. `size` returns the bytes of a field's name and value.
-pub async fn part_len<T>(cx: &Context, key: &Bytes, fields: &[T], size: fn(&T) -> usize) -> usize {
+pub fn part_len<T>(key: &Bytes, fields: &[T], size: fn(&T) -> usize) -> usize {
     if fields.len() <= 1 {
         return fields.len();
     }
     let empty_field = placed(Hash::empty(0).field(key, b""));
     let key_bytes = undb_types::encode_key(Partitioning::Hash, &empty_field.hash, &empty_field.sort).len();
-    let len_max =
-        if fields.len() > FIELDS_MAX && cx.takes_large_batches().await { PART_LEN_MAX } else { FIELDS_MAX };
     let mut bytes = 0;
     let fits = |field: &&T| {
         bytes += key_bytes + size(field);
         bytes <= PART_BYTES_MAX
     };
-    fields.iter().take(len_max).take_while(fits).count().max(1)
+    fields.iter().take(PART_LEN_MAX).take_while(fits).count().max(1)
 }
 
 /// HSET key field value [field value ...]
@@ -375,16 +362,6 @@ struct Seen {
     versions: u64,
 }
 
-/// The fields as they are met; changes meanwhile may be half in them.
-pub async fn fields_of(
-    cx: &Context,
-    key: &Bytes,
-    hash: Hash,
-    values: bool,
-) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-    Ok(look(cx, key, hash, values).await?.fields)
-}
-
 async fn look(cx: &Context, key: &Bytes, hash: Hash, values: bool) -> Result<Seen, Failure> {
     let mut seen = Seen { fields: Vec::new(), pages: 0, versions: 0 };
     let (mut from, mut bytes) = (None, 0);
@@ -410,9 +387,9 @@ async fn look(cx: &Context, key: &Bytes, hash: Hash, values: bool) -> Result<See
     }
 }
 
-/// The names alone.
+/// Returns the names of the fields as a scan meets them, so not necessarily as they were at one moment.
 pub async fn names_of(cx: &Context, key: &Bytes, hash: Hash) -> Result<Vec<Bytes>, Failure> {
-    Ok(fields_of(cx, key, hash, false).await?.into_iter().map(|(name, _)| name).collect())
+    Ok(look(cx, key, hash, false).await?.fields.into_iter().map(|(name, _)| name).collect())
 }
 
 /// HGETALL key

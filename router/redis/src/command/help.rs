@@ -28,8 +28,8 @@ const GROUPS: &[Group] = &[
             ("getset", "key value", ""),
             ("getdel", "key", ""),
             ("getex", "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", ""),
-            ("mget", "key ...", "Past the limits below, it reads a snapshot, or in parts if it gets none."),
-            ("mset", "key value ...", "Past the limits below, it writes its keys in parts."),
+            ("mget", "key ...", "Past the limits below, it reads a snapshot, and fails if it gets none."),
+            ("mset", "key value ...", "Past the limits below, it fails without effect."),
             ("msetnx", "key value ...", ""),
             ("append", "key value", ""),
             ("strlen", "key", ""),
@@ -442,7 +442,7 @@ fn tables() -> String {
         ),
         ("Strings and fields written by a transaction or script", mib(VALUE_BYTES_MAX)),
         (
-            "Keys of `MSETNX`, of an atomic `MSET` or `DEL`, and of `MGET` or `EXISTS` without a snapshot",
+            "Keys of `MSETNX`, `MSET` and `DEL`, and of `MGET` or `EXISTS` without a snapshot",
             format!(
                 "{TRANSACTION_RECORDS_MAX} in {TRANSACTION_PARTS_MAX} shards, with {} written. If `MSET` or `DEL` meets a \
                  hash, the limits of a script apply",

@@ -11,7 +11,7 @@ pub use lane::Lanes;
 
 use super::contender::{Contender, PATIENCE};
 use super::model::{Item, top};
-use super::transaction::{require_one_shard_below_level_4, same_slot};
+use super::transaction::same_slot;
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::layout::slot;
@@ -84,7 +84,6 @@ impl Job {
     /// Runs the job in the lane of its hash tag.
     pub async fn run(self) -> Outcome {
         let names = self.names();
-        require_one_shard_below_level_4(&self.cx, &names).await?;
         match names.first().filter(|_| same_slot(&names)) {
             Some(first) => self.run_in(Route::Named(Bytes::copy_from_slice(slot(first)))).await,
             None => self.run_in(Route::Mixed).await,
@@ -115,14 +114,13 @@ impl Job {
 
     /// Runs a job that only reads, without waiting for others.
     pub async fn read(self) -> Outcome {
-        require_one_shard_below_level_4(&self.cx, &self.names()).await?;
         only(run_all(&[self], &Arc::default(), &mut Contender::reader(), u32::MAX).await)
     }
 
-    /// Makes one attempt that does not hold the table's splits. Returns `None` if it has lost a conflict.
+    /// Makes one attempt. Returns `None` if it has lost a conflict.
     pub async fn try_once(self) -> Option<Outcome> {
         let source = PageSource::new(&self.cx);
-        match attempt(&[self], &Arc::default(), &source, &Contender::writer(), Splits::Allowed).await {
+        match attempt(&[self], &Arc::default(), &source, &Contender::writer()).await {
             Attempt::Answered(outcomes) | Attempt::Unreadable(outcomes) => Some(only(outcomes)),
             Attempt::Conflict(..) | Attempt::Fewer(_) => None,
         }
@@ -130,21 +128,12 @@ impl Job {
 
     /// Runs the job unless a watched record has changed, in which case the reply is a null array.
     pub async fn run_watching(self, watched: Watched) -> Outcome {
-        let names: Vec<Bytes> = watched.keys().map(|key| key.hash.clone()).chain(self.names()).collect();
-        require_one_shard_below_level_4(&self.cx, &names).await?;
         only(run_all(&[self], &Arc::new(watched), &mut Contender::writer(), u32::MAX).await)
     }
 }
 
 fn only(mut outcomes: Vec<Outcome>) -> Outcome {
     outcomes.pop().unwrap_or(Err(Failure::INTERRUPTED))
-}
-
-/// Whether, below cluster level 4, a commit on several hash tags holds the table's automatic splits.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Splits {
-    Held,
-    Allowed,
 }
 
 /// How one transaction over some jobs has ended.
@@ -179,7 +168,7 @@ async fn run_all(
             Attempt::Answered(vec![Err(Failure::CONTENDED)])
         } else {
             let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
-            attempt(group, watched, &source, contender, Splits::Held).await
+            attempt(group, watched, &source, contender).await
         };
         if let Attempt::Unreadable(failed) = &attempt
             && let Some(Err(failure)) = failed.first()
@@ -238,7 +227,6 @@ async fn attempt(
     watched: &Arc<Watched>,
     source: &Arc<PageSource>,
     contender: &Contender,
-    splits: Splits,
 ) -> Attempt {
     let cx = &*contender.context(&jobs[0].cx);
     let staged = cx.begin(watched.clone(), source.clone());
@@ -246,12 +234,12 @@ async fn attempt(
         staged.relax_probed_keys();
     }
     staged.allow_read_ahead((jobs.len() - 1) * READ_AHEAD_PAGES_PER_JOB);
-    let attempt = stage_and_commit(cx, jobs, staged.clone(), splits).await;
+    let attempt = stage_and_commit(cx, jobs, staged.clone()).await;
     staged.remove_unused_copies().await;
     attempt
 }
 
-async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>, splits: Splits) -> Attempt {
+async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>) -> Attempt {
     prefetch(jobs, &staged).await;
     let conflict = || Attempt::Conflict(staged.hash_keys(), staged.checked_ranges());
     let mut wakers = Vec::new();
@@ -286,11 +274,7 @@ async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>, split
     if jobs.len() > 1 && staged.must_check_listings() {
         return Attempt::Fewer(jobs.len() / 2);
     }
-    let used = staged.hash_keys();
     let committed = async {
-        if splits == Splits::Held {
-            require_one_shard_below_level_4(cx, &used).await?;
-        }
         let (committed, handover) = cx.commit(&staged).await?;
         if let Some(handover) = handover {
             wakers.iter().for_each(|bus| bus.add_handover(handover.clone()));

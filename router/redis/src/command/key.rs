@@ -3,89 +3,41 @@
 use super::args::{self, Unit, expire_at, integer, is};
 use super::hash::expiry::{convert_in_steps, expire_hash, expire_in_steps};
 use super::model::{HashFormat, KEYS_MAX, KIND_HASH, top, type_name};
-use super::overwrite::WrittenKeys;
 use super::{Contender, Context, Outcome};
 use crate::Failure;
 use crate::collection::KIND_STREAM;
 use crate::resp::Reply;
 use bytes::Bytes;
-use futures::future::{join, join_all};
 use undb_sdk::{Batch, Expiry, Mutation, Record, limit_quota_waits};
-use undb_types::Feature;
 
-/// DEL key [key ...], UNLINK the same
+/// DEL key [key ...], UNLINK the same: atomic, and refused past the limits of a transaction.
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
-    if cx.refuses_parts(&args[1..])
-        || (args.len() > 2 && !cx.is_staged() && cx.allows(Feature::Transactions).await)
-    {
-        let keys = distinct(&args[1..]);
-        if let Some(changes) = cx.overwrite_together(&keys, &|| deletes(&keys)).await? {
-            let existed = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
-            return Ok(Reply::Int(announce(&cx, existed.map(|(key, _)| key).collect())));
-        }
-    }
-    let written = WrittenKeys::default();
-    let removed = delete_in_parts(&cx, &args[1..], &written).await;
-    removed.map(Reply::Int).map_err(|failure| written.explain(failure, args.len() - 1))
-}
-
-async fn delete_in_parts(cx: &Context, keys: &[Bytes], written: &WrittenKeys) -> Result<i64, Failure> {
-    let mut removed = 0;
-    for keys in keys.chunks(KEYS_MAX) {
-        let keys = distinct(keys);
-        if let Some(staged) = &cx.staged {
-            removed += staged.probe(delete(cx, keys)).await?;
-            continue;
-        }
-        // This read saves each hash a write that the store would refuse.
-        let (heads, mut others, mut jobs) = (cx.heads(&keys).await?, Vec::new(), Vec::new());
-        for (key, head) in keys.into_iter().zip(heads) {
-            if head.is_none_or(|record| record.kind != KIND_HASH) {
-                others.push(key);
-                continue;
-            }
-            let name = key.clone();
-            let work = move |cx: Context| {
-                let keys = vec![name.clone()];
-                async move { delete(&cx, keys).await.map(Reply::Int) }
-            };
-            jobs.push(cx.job(&key, work).run_on_key());
-        }
-        let others =
-            async { cx.overwrite_in_parts(deletes(&others), written).await.map(|keys| announce(cx, keys)) };
-        let (deleted, hashes) = join(others, join_all(jobs)).await;
-        written.add(hashes.iter().flatten().count());
-        removed += deleted?;
-        for reply in hashes {
-            removed += i64::from(reply? == Reply::Int(1));
-        }
-    }
-    Ok(removed)
-}
-
-fn distinct(keys: &[Bytes]) -> Vec<Bytes> {
-    let mut keys = keys.to_vec();
+    let mut keys = args[1..].to_vec();
     keys.sort_unstable();
     keys.dedup();
-    keys
-}
-
-fn deletes(keys: &[Bytes]) -> Vec<Mutation> {
-    keys.iter().map(|key| Mutation::delete(top(key))).collect()
-}
-
-/// Deletes distinct keys, and returns how many existed.
-async fn delete(cx: &Context, keys: Vec<Bytes>) -> Result<i64, Failure> {
-    Ok(announce(cx, cx.overwrite_each(deletes(&keys)).await?))
-}
-
-/// Tells other clients which keys were deleted, and returns their number.
-fn announce(cx: &Context, existed: Vec<Bytes>) -> i64 {
-    for key in existed.iter().filter(|_| !cx.is_staged()) {
-        // A client that is blocked on a stream's consumer group must learn that the group is gone.
-        cx.wake(key);
+    if let Some(staged) = &cx.staged {
+        return staged.probe(delete(cx.clone(), keys)).await;
     }
-    existed.len() as i64
+    // This read saves a hash a write that the store would refuse.
+    if keys.len() == 1 && cx.heads(&keys).await?.pop().flatten().is_some_and(|head| head.kind == KIND_HASH) {
+        return cx.job(&args[1], move |cx| delete(cx, keys.clone())).run_on_key().await;
+    }
+    delete(cx, keys).await
+}
+
+/// Deletes distinct keys, and replies how many existed.
+async fn delete(cx: Context, keys: Vec<Bytes>) -> Outcome {
+    let deletes = || -> Vec<Mutation> { keys.iter().map(|key| Mutation::delete(top(key))).collect() };
+    let changes = cx.overwrite_together(&keys, &deletes).await?;
+    let mut existed = 0;
+    for (key, _) in keys.iter().zip(changes).filter(|(_, change)| change.existed) {
+        existed += 1;
+        if !cx.is_staged() {
+            // A client that is blocked on a stream's consumer group must learn that the group is gone.
+            cx.wake(key);
+        }
+    }
+    Ok(Reply::Int(existed))
 }
 
 /// EXISTS key [key ...]
@@ -244,7 +196,7 @@ async fn change_expiry(
         if reply != NEEDS_STEPS {
             return Ok(reply);
         }
-        // The cached level may be older than a hash that another proxy has begun to convert.
+        // A user without rights to the registry can continue a conversion that a proxy has begun.
         if cx.allows_large_hashes().await
             || cx.hash_at(key).await?.is_some_and(|hash| hash.format != HashFormat::ExpiringFields)
         {

@@ -175,14 +175,27 @@ pub async fn hscan(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(page_reply(next, kept.into_iter().flat_map(pair).collect()))
 }
 
+/// Reads the first page of a walk over all keys, and returns it with the context for the others. A walk of several pages reads a
+/// snapshot, unless the table's engine or site keeps none. A transaction checks its keys itself.
+async fn begin_walk(cx: Context) -> Result<(Context, Walked), Failure> {
+    let first = walk(&cx, None, SCAN_COUNT_MAX).await?;
+    if first.1.is_none() || cx.is_staged() {
+        return Ok((cx, first));
+    }
+    match Box::pin(cx.pinned(&[])).await {
+        Ok(pinned) => walk(&pinned, None, SCAN_COUNT_MAX).await.map(|first| (pinned, first)),
+        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Ok((cx, first)),
+        Err(failure) => Err(failure),
+    }
+}
+
 /// KEYS pattern
 pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pattern = Arc::new(Glob::new(&args[1])?);
-    let (mut from, mut bytes, mut found) = (None, 0, Vec::new());
+    let (cx, (mut page, mut next)) = begin_walk(cx).await?;
+    let (mut bytes, mut found) = (0, Vec::new());
     loop {
-        let (page, next) = walk(&cx, from, SCAN_COUNT_MAX).await?;
-        let page = keys(page).collect();
-        for name in names(&cx, Some(&pattern), page).await? {
+        for name in names(&cx, Some(&pattern), keys(page).collect()).await? {
             bytes += name.len() + size_of::<Reply>();
             found.push(Reply::Bulk(name));
         }
@@ -192,20 +205,20 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
         if next.is_none() {
             return Ok(Reply::Array(found));
         }
-        from = next;
+        (page, next) = walk(&cx, next, SCAN_COUNT_MAX).await?;
     }
 }
 
 /// DBSIZE: walks all keys, so it takes as long as there are many.
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
-    let (mut from, mut count) = (None, 0);
+    let (cx, (mut page, mut next)) = begin_walk(cx).await?;
+    let mut count = 0;
     loop {
-        let (page, next) = walk(&cx, from, SCAN_COUNT_MAX).await?;
         count += keys(page).count() as i64;
         if next.is_none() {
             return Ok(Reply::Int(count));
         }
-        from = next;
+        (page, next) = walk(&cx, next, SCAN_COUNT_MAX).await?;
     }
 }
 

@@ -19,7 +19,6 @@ mod hyperloglog;
 mod job;
 mod key;
 mod keyspace;
-mod level;
 mod list;
 mod model;
 mod number;
@@ -45,7 +44,6 @@ pub use contender::Contender;
 pub use dump::{Existing, restore_hash, restore_value};
 pub use job::{Job, Work};
 pub use key::{persist, pexpire};
-pub use level::LevelCache;
 pub use model::HashFormat;
 pub use model::{FIRST_GENERATION_WRITTEN_AHEAD, FIRST_TYPED_KIND, Hash, KIND_HASH};
 pub use model::{any_field, generation_in, is_field, is_paged_string, is_text, top, type_name};
@@ -59,7 +57,7 @@ pub use text::whole;
 pub use transaction::{Queued, RunTable, exec, same_hash_key, same_slot, watch};
 
 use crate::bus::Bus;
-use crate::collection::PageCache;
+use crate::collection::{PageCache, unregister};
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::room::{Room, Unwritten};
@@ -79,12 +77,10 @@ pub struct Collections {
     pub pages: Arc<PageCache>,
     /// True in `undb import`, whose transactions may write collections of any size.
     pub is_import: bool,
-    /// Which formats may be written.
-    pub level: Arc<LevelCache>,
+    /// Whether the user of an import may write the collector's registry, once that is known.
+    pub may_register: tokio::sync::OnceCell<bool>,
     /// How DUMP encodes the stream entries on which servers disagree, if the proxy's configuration says so.
     pub dump_stream_encoding: std::sync::OnceLock<undb_rdb::StreamEncoding>,
-    /// Set if `MSET`, `DEL`, `MGET` and `EXISTS` must fail instead of running in parts.
-    pub requires_atomic_multi_key: std::sync::atomic::AtomicBool,
     lanes: job::Lanes,
     blocked: blocking::Blocked,
     shrunk_hashes: hash::ShrunkHashes,
@@ -198,11 +194,19 @@ impl Context {
         self.staged.is_some()
     }
 
-    /// Returns true if a command on these keys must fail instead of running in parts. A transaction's parts are never visible.
-    fn refuses_parts(&self, keys: &[bytes::Bytes]) -> bool {
-        self.collections.requires_atomic_multi_key.load(std::sync::atomic::Ordering::Relaxed)
-            && keys.len() > 1
-            && !self.is_staged()
+    /// Returns true if this site takes plain writes, and leaves all others to the primary.
+    pub fn is_at_secondary_site(&self) -> bool {
+        self.whole.table().is_some_and(|table| table.is_at_secondary_site())
+    }
+
+    /// Returns true if a hash may be entered in the collector's registry. A proxy always has the right to write there, but the
+    /// CLI has only the rights of its user.
+    pub async fn allows_large_hashes(&self) -> bool {
+        let may_register = || async {
+            let probed = self.whole.write_each(vec![unregister(0)]).await;
+            !probed.is_err_and(|failure| failure.1 == undb_sdk::ErrorCode::PermissionDenied)
+        };
+        !self.collections.is_import || *self.collections.may_register.get_or_init(may_register).await
     }
 
     /// Returns true if all reads are of one moment, and nothing can be written.

@@ -60,7 +60,8 @@ pub fn top(key: &Bytes) -> Key {
 /// How the fields of a hash are removed when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashFormat {
-    /// Each field has the expiry of the hash. Small hashes, and all hashes below cluster level 4, have this format.
+    /// Each field has the expiry of the hash. Small hashes have this format, and so do large ones that an earlier
+    /// release wrote, or that a user without rights to the registry imported.
     ExpiringFields,
     /// The hash is becoming `Registered`. Its older fields may still have its expiry, which must therefore not change yet.
     Converting,
@@ -237,11 +238,6 @@ impl Item {
 }
 
 impl Context {
-    /// Returns true if the stores accept batches of more than 1,000 mutations, which came at the same level as collections.
-    pub async fn takes_large_batches(&self) -> bool {
-        self.whole.admit_collections().await.is_ok()
-    }
-
     /// What lies under a key, with its value.
     pub async fn item(&self, key: &Bytes) -> Result<Item, Failure> {
         let mut found = self.keys.get(vec![top(key)], true).await?;
@@ -318,9 +314,6 @@ impl Context {
 
     /// Reads records in several requests. Returns `None` if one has changed meanwhile.
     async fn try_view(&self, keys: &[Key]) -> Result<Option<Vec<Option<Record>>>, Failure> {
-        let versions = |found: &[Option<Record>]| -> Vec<u64> {
-            found.iter().map(|record| record.as_ref().map_or(0, |record| record.version)).collect()
-        };
         let found = self.records(keys, Key::clone, true).await?;
         // Unchanged from the last read of the one round to the first of the next.
         let is_one_moment = self.is_at_snapshot()
@@ -405,6 +398,11 @@ impl Context {
 /// Returns the size of the values that were read.
 pub fn value_bytes(found: &[Option<Record>]) -> usize {
     found.iter().flatten().map(|record| record.value.len()).sum()
+}
+
+/// Returns the version of each record that was read, or 0 if there was none.
+pub fn versions(found: &[Option<Record>]) -> Vec<u64> {
+    found.iter().map(|record| record.as_ref().map_or(0, |record| record.version)).collect()
 }
 
 /// The expiry of a record, for another that must vanish with it.

@@ -7,7 +7,6 @@ use crate::collection::register;
 use crate::keyspace::{Fields, Found};
 use bytes::Bytes;
 use undb_sdk::{Expect, Mutation};
-use undb_types::Feature;
 
 /// Returns the generation of a field, unless only the collector may take the field for garbage.
 fn generation_of(found: &Found) -> Option<u64> {
@@ -46,21 +45,19 @@ impl Context {
             (before.key.hash != found.key.hash || is_other_type).then_some(found)
         });
         let entry = |found: &Found| {
-            let entry = register(&found.key.hash, generation_of(found)?, KIND_HASH, self.whole.now_ms()?);
+            let entry = register(&found.key.hash, generation_of(found)?, self.whole.now_ms()?);
             // An entry that every walk renewed would never become old enough.
             Some(entry.when(Expect::Absent).overdrawing())
         };
         let entries: Vec<Mutation> = first.into_iter().chain(later).filter_map(entry).collect();
-        if entries.is_empty() || self.is_at_snapshot() {
+        if entries.is_empty() {
             return;
         }
         let Ok(guard) = self.collections.registering_orphans.clone().try_lock_owned() else { return };
-        let (level, whole) = (self.collections.level.clone(), self.whole.clone());
+        let whole = self.whole.clone();
         // Detached: a read must not wait for a write, and a later walk finds the same fields again.
         tokio::spawn(async move {
-            if level.allows(&*whole, Feature::LargeHashes).await
-                && let Err(failure) = whole.write_each(entries).await
-            {
+            if let Err(failure) = whole.write_each(entries).await {
                 tracing::debug!(reason = %failure.0, "failed to tell the collector about fields without a header");
             }
             drop(guard);

@@ -9,15 +9,13 @@ use crate::Failure;
 use crate::layout::placed;
 use crate::resp::Reply;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join, join_all};
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use undb_sdk::{Change, ErrorCode, Key, Mutation, Partitioning, SiteSession, WriteOutcome};
-use undb_types::Feature;
+use undb_sdk::{Change, ErrorCode, Key, Mutation, Partitioning, WriteOutcome};
 
-/// Makes a batch fail with `Failure::WRONG_TYPE` if the mutation's key holds a hash. It needs `Feature::KindGuards`.
+/// Makes a batch fail with `Failure::WRONG_TYPE` if the mutation's key holds a hash.
 pub fn unless_hash(mutation: Mutation) -> Mutation {
     mutation.unless_kinds(1 << KIND_HASH)
 }
@@ -29,34 +27,8 @@ fn names(mutations: &[Mutation]) -> Vec<Bytes> {
     mutations.iter().map(|mutation| mutation.key().hash.clone()).collect()
 }
 
-/// Counts the keys that a command has written while it runs in parts.
-#[derive(Default)]
-pub struct WrittenKeys(AtomicUsize);
-
-impl WrittenKeys {
-    pub fn add(&self, keys: usize) {
-        self.0.fetch_add(keys, Ordering::Relaxed);
-    }
-
-    /// Makes the error of a command with `total` keys say that it was, or may have been, applied in part.
-    pub fn explain(&self, failure: Failure, total: usize) -> Failure {
-        let effect = match self.0.load(Ordering::Relaxed) {
-            0 if failure.1 == ErrorCode::Ambiguous && total > 1 => "may have been applied in part".into(),
-            0 => return failure,
-            written => format!("was applied in part, to at least {written} of its {total} keys"),
-        };
-        let Failure(text, code, retry_after) = failure;
-        // Clients go by the first word.
-        let (word, cause) = text.split_once(' ').unwrap_or((&*text, ""));
-        let text = format!(
-            "{word} the command could not run as one transaction, and {effect}; a part failed: {cause}"
-        );
-        Failure(text.into(), code, retry_after)
-    }
-}
-
 impl Context {
-    /// Atomically replaces or deletes distinct keys, whatever they hold. Below cluster level 4, they must be in one shard.
+    /// Atomically replaces or deletes distinct keys, whatever they hold.
     pub async fn overwrite(&self, mutations: Vec<Mutation>) -> Result<WriteOutcome, Failure> {
         self.overwrite_keys(&names(&mutations), &|| mutations.clone()).await
     }
@@ -70,21 +42,16 @@ impl Context {
         if self.is_staged() {
             return Box::pin(self.stage_overwrite(keys, mutations())).await;
         }
-        let mut guarded = None;
-        if self.allows(Feature::KindGuards).await {
-            let batch = mutations().into_iter().map(unless_hash).collect();
-            let write = match keys.len() > 1 && !self.is_at_secondary_site() {
-                true => self.keys.write_atomic(batch, Vec::new()),
-                false => self.keys.write(batch),
-            };
-            guarded = self.collections.level.unless_refused(Feature::KindGuards, write.await);
-        }
-        let written = match guarded {
-            Some(Err(Failure(_, ErrorCode::WrongKind, _))) => {
+        let batch = mutations().into_iter().map(unless_hash).collect();
+        let write = match keys.len() > 1 && !self.is_at_secondary_site() {
+            true => self.keys.write_atomic(batch, Vec::new()),
+            false => self.keys.write(batch),
+        };
+        let written = match write.await {
+            Err(Failure(_, ErrorCode::WrongKind, _)) => {
                 Box::pin(self.overwrite_hashes(keys, mutations())).await
             }
-            Some(written) => written,
-            None => Box::pin(self.overwrite_unguarded(keys, mutations())).await,
+            written => written,
         };
         // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
         // their readers find out at their periodic check.
@@ -92,59 +59,43 @@ impl Context {
         written
     }
 
-    /// Like `overwrite_keys` for unconditional writes. Returns `None`, and changes nothing, if they are only possible in parts
-    /// and the proxy allows that.
+    /// Like `overwrite_keys` for the unconditional writes of one command. Past the limits of a transaction, the error says how to
+    /// split the command.
     pub async fn overwrite_together(
         &self,
         keys: &[Bytes],
         mutations: Mutations<'_>,
-    ) -> Result<Option<Vec<Change>>, Failure> {
+    ) -> Result<Vec<Change>, Failure> {
         match self.overwrite_keys(keys, mutations).await {
-            Ok(WriteOutcome::Applied(changes)) => Ok(Some(changes)),
+            Ok(WriteOutcome::Applied(changes)) => Ok(changes),
             Ok(WriteOutcome::ConditionFailed { .. }) => Err(Failure::CONTENDED),
-            Err(cause @ Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => {
-                // A key or value that no part could hold must not leave the other parts written.
+            Err(cause @ Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _))
+                if keys.len() > 1 && !self.is_staged() =>
+            {
+                // Splitting the command would not help if one key or value is too large.
                 for mutation in mutations() {
                     mutation.map_key(placed).encode(Partitioning::Hash)?;
                 }
-                if self.refuses_parts(keys) { Err(Failure::not_atomic(&cause)) } else { Ok(None) }
+                Err(Failure::not_atomic(&cause))
             }
             Err(failure) => Err(failure),
         }
     }
 
-    /// Like `overwrite` for unconditional writes in any shards, which are not atomic together. Returns the keys that existed.
-    pub async fn overwrite_each(&self, mutations: Vec<Mutation>) -> Result<Vec<Bytes>, Failure> {
-        self.overwrite_in_parts(mutations, &WrittenKeys::default()).await
-    }
-
-    /// Like `overwrite_each`, and counts the keys of every part that succeeds.
-    pub fn overwrite_in_parts<'a>(
-        &'a self,
-        mutations: Vec<Mutation>,
-        written: &'a WrittenKeys,
-    ) -> BoxFuture<'a, Result<Vec<Bytes>, Failure>> {
+    /// Applies the independent, unconditional writes of an import, with one batch for each shard if that fits.
+    pub fn overwrite_each(&self, mutations: Vec<Mutation>) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            if mutations.is_empty() {
-                return Ok(Vec::new());
-            }
             let keys: Vec<Key> = mutations.iter().map(Mutation::key).cloned().collect();
             let mut groups = self.keys.shards(&keys);
-            let is_one_shard = groups.iter().all(|shard| *shard == groups[0]);
-            // For a user, even an attempt that spans shards checks the rights to all keys before any is written.
-            if is_one_shard || self.is_staged() || self.keys.scope().1 != 0 {
+            if groups.first().is_some_and(|first| groups.iter().all(|shard| shard == first)) {
                 match self.overwrite(mutations.clone()).await {
-                    Ok(WriteOutcome::Applied(changes)) => {
-                        written.add(if self.is_staged() { 0 } else { keys.len() });
-                        let existing = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
-                        return Ok(existing.map(|(key, _)| key.hash).collect());
-                    }
+                    Ok(WriteOutcome::Applied(_)) => return Ok(()),
                     Ok(WriteOutcome::ConditionFailed { .. }) => return Err(Failure::CONTENDED),
-                    Err(failure) if keys.len() == 1 || self.is_staged() => return Err(failure),
-                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge, _)) if is_one_shard => {
+                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge, _))
+                        if keys.len() > 1 =>
+                    {
                         groups = (0..keys.len()).map(|index| 2 * index / keys.len()).collect();
                     }
-                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge, _)) => {}
                     Err(failure) => return Err(failure),
                 }
             }
@@ -152,9 +103,8 @@ impl Context {
             for (group, mutation) in groups.into_iter().zip(mutations) {
                 parts.entry(group).or_default().push(mutation);
             }
-            let writes: Vec<_> =
-                parts.into_values().map(|part| self.overwrite_in_parts(part, written)).collect();
-            Ok(join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+            let writes: Vec<_> = parts.into_values().map(|part| self.overwrite_each(part)).collect();
+            join_all(writes).await.into_iter().collect()
         })
     }
 
@@ -197,22 +147,6 @@ impl Context {
             }
         }
         Ok(outcome)
-    }
-
-    /// Below cluster level 4, a concurrent read looks for hashes. What it misses is removed when the key next holds a hash.
-    async fn overwrite_unguarded(
-        &self,
-        keys: &[Bytes],
-        mutations: Vec<Mutation>,
-    ) -> Result<WriteOutcome, Failure> {
-        // The read belongs to no session, so that a plain write never waits for the primary site.
-        let read = SiteSession::union([]).scope(self.hashes_at(keys));
-        let (hashes, written) = join(read, self.keys.write(mutations.into_iter().collect())).await;
-        let written = written?;
-        for (key, hash) in hashes.unwrap_or_default() {
-            self.drop_generation(&key, hash).await;
-        }
-        Ok(written)
     }
 }
 

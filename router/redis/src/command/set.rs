@@ -2,14 +2,11 @@
 
 use super::args::{Unit, expire_in_future, is};
 use super::model::{Item, put_text, top};
-use super::overwrite::WrittenKeys;
-use super::transaction::{require_one_shard_below_level_4, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
 use bytes::Bytes;
 use undb_sdk::{Batch, Expect, Expiry, Mutation, PutOptions};
-use undb_types::{BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
 
 #[derive(Default)]
 struct Options {
@@ -167,28 +164,14 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
     set_get(cx, &args[1], &args[2], Expiry::Never, None).await
 }
 
-/// MSET key value [key value ...]: atomic within the limits of a transaction. Below cluster level 4, that needs one hash tag.
+/// MSET key value [key value ...]: atomic, and refused past the limits of a transaction.
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
     let keys: Vec<Bytes> = pairs.iter().map(|(key, _)| (*key).clone()).collect();
-    let is_together = cx.refuses_parts(&keys)
-        || cx.allows(Feature::Transactions).await
-        || same_slot(&keys)
-            && (keys.len() <= BATCH_LEN_MAX
-                || (keys.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
-    let puts = |part: &[(&Bytes, &Bytes)]| -> Vec<Mutation> {
-        part.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
+    let puts = || -> Vec<Mutation> {
+        pairs.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
     };
-    if is_together && cx.overwrite_together(&keys, &|| puts(&pairs)).await?.is_some() {
-        return Ok(Reply::OK);
-    }
-    // In parts, so that others are served in between.
-    let written = WrittenKeys::default();
-    for part in pairs.chunks(BATCH_LEN_MAX) {
-        cx.overwrite_in_parts(puts(part), &written)
-            .await
-            .map_err(|failure| written.explain(failure, keys.len()))?;
-    }
+    cx.overwrite_together(&keys, &puts).await?;
     Ok(Reply::OK)
 }
 
@@ -196,25 +179,14 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn msetnx(cx: Context, args: Vec<Bytes>) -> Outcome {
     let batch = pairs(&args, "msetnx")?
         .map(|(key, value)| Mutation::put_with(top(key), value.clone(), PutOptions::new().if_absent()));
-    let batch: Batch = batch.collect();
-    if !cx.is_staged() {
-        if cx.allows(Feature::Transactions).await {
-            let written = cx.keys.write_atomic(batch.clone(), Vec::new()).await;
-            if let Some(written) = cx.collections.level.unless_refused(Feature::Transactions, written) {
-                return Ok(Reply::flag(written?.is_applied()));
-            }
-        }
-        require_one_shard_below_level_4(&cx, &args[1..].iter().step_by(2).cloned().collect::<Vec<_>>())
-            .await?;
-    }
-    Ok(Reply::flag(cx.keys.write(batch).await?.is_applied()))
+    Ok(Reply::flag(cx.keys.write_atomic(batch.collect(), Vec::new()).await?.is_applied()))
 }
 
 fn pairs<'a>(args: &'a [Bytes], name: &str) -> Result<impl Iterator<Item = (&'a Bytes, &'a Bytes)>, Failure> {
     if args.len().is_multiple_of(2) {
         return Err(Failure::new(format!("ERR wrong number of arguments for '{name}' command")));
     }
-    // The last of two values of one key wins, also when they are written side by side.
+    // The last of two values of one key wins.
     let mut seen = std::collections::HashSet::new();
     let mut kept: Vec<_> = args[1..].as_chunks::<2>().0.iter().rev().filter(|p| seen.insert(&p[0])).collect();
     kept.reverse();

@@ -53,7 +53,7 @@ async fn read_strings(cx: Context, args: Vec<Bytes>) -> Outcome {
     let have_one_tag = keys.len() > 1 && same_slot(keys);
     let share_shard = have_one_tag && same_hash_key(&*cx.keys, keys);
     let snapshot = match cx.read_in_one_request(keys).await? {
-        None if !share_shard || cx.wants_whole => cx.snapshot(keys, true).await?,
+        None if !share_shard || cx.needs_whole_read(keys) => cx.snapshot(keys, true).await?,
         found => found,
     };
     let found = match snapshot {
@@ -65,9 +65,7 @@ async fn read_strings(cx: Context, args: Vec<Bytes>) -> Outcome {
         return values(&cx, keys, found).await;
     }
     // The pages must be of the same moment as the other keys.
-    let fits_transaction = keys.len() <= LARGE_BATCH_LEN_MAX
-        && (cx.spans_shards().await || cx.keys.shards(&tops()).windows(2).all(|pair| pair[0] == pair[1]));
-    if !fits_transaction {
+    if keys.len() > LARGE_BATCH_LEN_MAX {
         let found = Box::pin(cx.read_pinned(keys, true)).await?.unwrap_or(found);
         return values(&cx, keys, found).await;
     }

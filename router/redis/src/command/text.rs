@@ -14,7 +14,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Expiry, Mutation, Record};
 use undb_types::redis_kind::FLAT_BYTES_MAX;
-use undb_types::{Feature, VALUE_BYTES_MAX};
 
 /// The longest paged string, which is also Redis's limit.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
@@ -213,7 +212,7 @@ impl Context {
         expiry: Expiry,
         flat_max: usize,
     ) -> Result<(), Failure> {
-        if value.len() <= flat_max || !self.allows(Feature::PagedStrings).await {
+        if value.len() <= flat_max {
             return self.overwrite(vec![put_text(key, value, expiry)]).await.map(drop);
         }
         check_len(value.len(), STRING_BYTES_MAX)?;
@@ -251,12 +250,12 @@ impl StringEditor {
         let ((mut text, mut paged), mut unsaved) = (opened.unwrap_or_default(), BTreeSet::new());
         let is_changed = min_len > text.len;
         text.len = text.len.max(min_len);
-        if paged.is_none() && text.len > FLAT_BYTES_MAX && cx.allows(Feature::PagedStrings).await {
+        if paged.is_none() && text.len > FLAT_BYTES_MAX {
             paged = Some(PagedString::new(cx, key, text.top.kind)?);
             text.pieces = chunks_of(&text.pieces.remove(&0).unwrap_or_default());
             unsaved.extend(text.pieces.keys().copied());
         }
-        check_len(text.len, if paged.is_some() { STRING_BYTES_MAX } else { VALUE_BYTES_MAX })?;
+        check_len(text.len, STRING_BYTES_MAX)?;
         Ok(Self { key: key.clone(), text, paged, unsaved, is_changed })
     }
 

@@ -14,7 +14,7 @@ use crate::staged::{Committed, PageSource, Staged, Watched};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
 use std::sync::Arc;
-use undb_types::{BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
+use undb_types::{BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// What runs a command on a table.
 pub type RunTable = fn(Context, Vec<Bytes>) -> BoxFuture<'static, Outcome>;
@@ -54,22 +54,6 @@ pub fn check_key_count(keys: &[Bytes]) -> Result<(), Failure> {
         )));
     }
     Ok(())
-}
-
-/// Below cluster level 4, fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic
-/// splits are held.
-pub async fn require_one_shard_below_level_4(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
-    if same_slot(keys) || cx.is_at_snapshot() || cx.allows(Feature::Transactions).await {
-        return Ok(());
-    }
-    let tops: Vec<_> = keys.iter().map(super::top).collect();
-    let are_together = || cx.keys.shards(&tops).windows(2).all(|pair| pair[0] == pair[1]);
-    if !are_together() {
-        return Err(Failure::CROSS_SLOT);
-    }
-    cx.keys.hold_splits(tops.clone()).await?;
-    // A split that had begun may have finished in the meantime.
-    are_together().then_some(()).ok_or(Failure::CROSS_SLOT)
 }
 
 impl Context {

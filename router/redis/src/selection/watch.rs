@@ -8,7 +8,7 @@
 
 use super::Selection;
 use undb_sdk::{ChangeBatch, ChangeStream, ChangesFrom, Error, ErrorCode, Result, Span};
-use undb_types::{Feature, KeyRange};
+use undb_types::KeyRange;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Where a watch begins.
@@ -70,9 +70,6 @@ impl Selection {
             _ if !may_read_table => DENIED,
             (None, ChangesFrom::Cursor(_)) => {
                 "the cursor does not cover them; start again without it to include them"
-            }
-            _ if self.table.require_level(Feature::WatchByName, "a watch").await.is_err() => {
-                "the upgrade of the cluster is not complete"
             }
             _ => match self.open(start.from.clone(), true).await {
                 Err(error) if error.code() == ErrorCode::PermissionDenied => DENIED,

@@ -9,7 +9,7 @@
 use super::pages::{MUTATION_BYTES, batches};
 use super::{Registration, Staged};
 use crate::Failure;
-use crate::command::{FIELDS_MAX, Hash, HashFormat, KIND_HASH, top};
+use crate::command::{FIELDS_MAX, Hash, HashFormat, top};
 use crate::keyspace::{Fields, Found, Keyspace};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, Record};
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// The most fields of a copied hash that a commit checks. They take just under half of its mutations.
-pub const CHECKED_FIELDS_MAX: u64 = 24_000;
+const CHECKED_FIELDS_MAX: u64 = 24_000;
 
 /// The copies that a transaction has begun.
 #[derive(Default)]
@@ -54,7 +54,7 @@ impl Staged {
         self.failure().map_or(Ok(()), Err)?;
         let mut target = Hash::written_ahead();
         // This comes first, because it refuses a user who may not write the target.
-        let generations = vec![(to.clone(), target.generation, KIND_HASH)];
+        let generations = vec![(to.clone(), target.generation)];
         let registration =
             Registration::new(&self.table, self.registry(), self.own_ms, generations, false).await?;
         self.state.lock().copies.targets.push((to.clone(), target, registration));
@@ -163,6 +163,14 @@ impl Staged {
         }
         self.state.lock().copies.targets = targets;
         Ok(())
+    }
+
+    /// Hands the copies of a transaction that has committed over to the collector.
+    pub(super) async fn release_copies(&self) {
+        let targets = self.state.lock().copies.targets.clone();
+        for (_, _, registration) in targets {
+            registration.release().await;
+        }
     }
 
     /// Clears the marks of the sources that have not changed. A mark that stays only costs each write one more record.

@@ -7,7 +7,7 @@ use super::Staged;
 use super::registration::{Generation, Registration};
 use crate::Failure;
 use crate::collection::unregister;
-use crate::command::{KIND_HASH, generation_in};
+use crate::command::generation_in;
 use crate::keyspace::Fields;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -75,17 +75,12 @@ impl Staged {
 
     /// Enters generations in the registry. A failure is ignored, because a deletion must not depend on the registry's shard.
     pub(super) async fn register_dropped(&self, dropped: &[Dropped]) {
-        let generations: Vec<Generation> = dropped
-            .iter()
-            .filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?, KIND_HASH)))
-            .collect();
+        let generations: Vec<Generation> =
+            dropped.iter().filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?))).collect();
         if generations.is_empty() {
             return;
         }
-        let registered = async {
-            self.registry().admit_collections().await?;
-            Registration::new(&self.table, self.registry(), self.own_ms, generations, true).await
-        };
+        let registered = Registration::new(&self.table, self.registry(), self.own_ms, generations, true);
         if let Err(failure) = registered.await {
             tracing::debug!(reason = %failure.0, "failed to tell the collector about the fields of a deleted hash");
         }

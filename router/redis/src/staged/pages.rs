@@ -8,7 +8,7 @@ use super::registration::{Generation, Registration};
 use super::{Staged, version};
 use crate::Failure;
 use crate::collection::{KIND_PAGE, PageCache, PageId};
-use crate::command::{Context, LevelCache, top};
+use crate::command::{Context, top};
 use crate::keyspace::Keyspace;
 use crate::room::Unwritten;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
-use undb_sdk::{Batch, Check, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// The most bytes of pages that one transaction reads, and the most that it writes.
@@ -56,7 +56,6 @@ pub struct PageSource {
     unwritten: Option<Arc<Unwritten>>,
     /// Lifts the limit on the size of a write.
     is_import: bool,
-    pub(super) level: Arc<LevelCache>,
 }
 
 impl PageSource {
@@ -68,7 +67,6 @@ impl PageSource {
             fetched: Mutex::default(),
             unwritten: Some(cx.unwritten.clone()),
             is_import: cx.collections.is_import,
-            level: cx.collections.level.clone(),
         })
     }
 
@@ -226,8 +224,8 @@ impl Staged {
     }
 
     /// Enters a generation in the collector's registry before the commit.
-    pub fn register(&self, key: &Bytes, generation: u64, kind: u32) {
-        self.state.lock().pages.registered.push((key.clone(), generation, kind));
+    pub fn register(&self, key: &Bytes, generation: u64) {
+        self.state.lock().pages.registered.push((key.clone(), generation));
     }
 
     /// Adds records that only the commit makes visible, each with the size of its value. Their generation must be registered.
@@ -241,7 +239,6 @@ impl Staged {
         mut records: Vec<Mutation>,
         bytes: usize,
         is_shrinking: bool,
-        is_at_level_4: bool,
     ) -> Result<WriteOutcome, Failure> {
         if records.len() > LARGE_BATCH_LEN_MAX {
             let message = format!(
@@ -252,7 +249,7 @@ impl Staged {
             return Err(Failure(message.into(), ErrorCode::TooLarge, None));
         }
         let changes = std::mem::take(&mut self.state.lock().pages);
-        // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
+        // A commit that only drains collections may exceed a quota, so that a full table can be emptied.
         let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
         let put = |(id, (key, page)): (&PageId, &(Bytes, Bytes))| {
             let put = Mutation::put_with(
@@ -289,7 +286,7 @@ impl Staged {
                     records.extend(first.map(|(put, _)| Mutation::check(put.key(), Expect::Present)));
                     for batch in batches(puts) {
                         registration.renew().await?;
-                        self.send(batch, Vec::new(), is_at_level_4).await?;
+                        self.table.write_atomic(batch, Vec::new()).await?;
                     }
                 }
             }
@@ -300,8 +297,8 @@ impl Staged {
         let outcome = match prepared.await {
             Ok(Some(checks)) => {
                 self.state.lock().copies.may_be_committed = true;
-                match self.send(records.into_iter().map(may_overdraw).collect(), checks, is_at_level_4).await
-                {
+                let batch: Batch = records.into_iter().map(may_overdraw).collect();
+                match self.table.write_atomic(batch, checks).await {
                     // The batch may have been applied, so its pages must stay.
                     Err(failure) if !is_refusal(&failure) => return Err(failure),
                     outcome => outcome,
@@ -322,30 +319,21 @@ impl Staged {
             deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
             deletes.extend(changes.unreferenced.iter().map(|(put, _)| delete(put.key().clone())));
         }
-        if let Err(failure) = self.remove_unused(deletes, is_at_level_4).await {
+        if let Err(failure) = self.remove_unused(deletes).await {
             tracing::debug!(reason = %failure.0, "unused pages remain until their collection is deleted");
+        }
+        // After another error, a write of pages may still arrive.
+        if outcome.as_ref().err().is_none_or(is_refusal) {
+            registration.release().await;
         }
         outcome
     }
 
-    async fn send(
-        &self,
-        batch: Batch,
-        checks: Vec<Check>,
-        is_at_level_4: bool,
-    ) -> Result<WriteOutcome, Failure> {
-        if is_at_level_4 {
-            self.table.write_atomic(batch, checks).await
-        } else {
-            self.table.write(batch).await
-        }
-    }
-
-    async fn remove_unused(&self, deletes: Vec<SizedMutation>, is_at_level_4: bool) -> Result<(), Failure> {
+    async fn remove_unused(&self, deletes: Vec<SizedMutation>) -> Result<(), Failure> {
         for deletes in self.by_shard(deletes) {
             self.until_applied(deletes.iter().map(|(delete, _)| delete.key().hash.clone()).collect()).await?;
             for batch in batches(deletes) {
-                self.send(batch, Vec::new(), is_at_level_4).await?;
+                self.table.write_atomic(batch, Vec::new()).await?;
             }
         }
         Ok(())

@@ -12,8 +12,8 @@ use undb_sdk::Mutation;
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The key of a value, its generation, and the kind of its top record.
-pub type Generation = (Bytes, u64, u32);
+/// The key of a value, and its generation.
+pub type Generation = (Bytes, u64);
 
 /// Generations that the collector leaves alone for as long as their entries are renewed.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl Registration {
     ) -> Result<Self, Failure> {
         if !generations.is_empty() && !Arc::ptr_eq(table, registry) {
             // A user must first show that it may write the keys. It deletes a page of each generation, which has none yet.
-            let delete = |(key, generation, _): &Generation| {
+            let delete = |(key, generation): &Generation| {
                 Mutation::delete(PageId { generation: *generation, number: 0 }.key(key))
             };
             table.write_each(generations.iter().map(delete).collect()).await?;
@@ -70,14 +70,24 @@ impl Registration {
         Ok(())
     }
 
+    /// Lets the collector remove the generations as soon as no key refers to them. The commit must have a known outcome.
+    pub async fn release(&self) {
+        if let Err(failure) = self.write_entries(0, true).await {
+            tracing::debug!(reason = %failure.0, "the collector leaves a new value alone for five minutes");
+        }
+    }
+
     async fn write(&self) -> Result<(), Failure> {
+        self.write_entries(self.registry.now_ms().unwrap_or(self.own_ms), self.overdraws).await
+    }
+
+    async fn write_entries(&self, time_ms: u64, overdraws: bool) -> Result<(), Failure> {
         if self.generations.is_empty() {
             return Ok(());
         }
-        let now_ms = self.registry.now_ms().unwrap_or(self.own_ms);
-        let entry = |(key, generation, kind): &Generation| {
-            let put = register(key, *generation, *kind, now_ms);
-            if self.overdraws { put.overdrawing() } else { put }
+        let entry = |(key, generation): &Generation| {
+            let put = register(key, *generation, time_ms);
+            if overdraws { put.overdrawing() } else { put }
         };
         self.registry.write_each(self.generations.iter().map(entry).collect()).await.map(drop)
     }

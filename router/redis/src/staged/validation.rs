@@ -6,14 +6,13 @@ use super::{Committed, Staged, expect, version};
 use crate::Failure;
 use std::time::Duration;
 use undb_sdk::{Expect, Key};
-use undb_types::Feature;
 
 /// A running script is validated after this time, and then after twice as long each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 impl Staged {
-    /// Returns how a commit without writes would end. It needs `Feature::Transactions`.
+    /// Returns how a commit without writes would end.
     pub(super) async fn validate(&self) -> Result<Committed, Failure> {
         let (keys, expected): (Vec<Key>, Vec<Expect>) = {
             let state = self.state.lock();
@@ -22,12 +21,9 @@ impl Staged {
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             read.chain(unread.map(|(key, version)| (key.clone(), expect(*version)))).unzip()
         };
-        let found = self.table.get_atomic(keys.clone(), false).await;
-        let Some(found) = self.source.level.unless_refused(Feature::Transactions, found) else {
-            return Ok(Committed::Again);
-        };
+        let found = self.table.get_atomic(keys.clone(), false).await?;
         let mut committed = Committed::Done;
-        for ((key, expected), record) in keys.iter().zip(expected).zip(found?) {
+        for ((key, expected), record) in keys.iter().zip(expected).zip(found) {
             if expected == expect(version(record.as_ref()))
                 || (expected == Expect::Present && record.is_some())
             {
@@ -46,7 +42,6 @@ impl Staged {
         let moments = self.state.lock().moments;
         let is_outdated = moments > 1
             && !self.table.is_at_snapshot()
-            && self.is_at_level_4().await
             && self.validate().await.is_ok_and(|committed| committed != Committed::Done);
         self.state.lock().is_torn |= is_outdated;
         is_outdated

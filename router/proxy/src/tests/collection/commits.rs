@@ -42,25 +42,20 @@ async fn a_list_whose_new_pages_are_flushed_before_its_commit_is_written_again()
 
 #[tokio::test]
 async fn a_refused_commit_leaves_no_pages_in_a_live_collection() {
-    for (strings, string_bytes, is_at_level_3) in
-        [(undb_types::LARGE_BATCH_LEN_MAX, 1, false), (2, 5 << 20, true)]
-    {
-        let client = Client::new(None);
-        client.memory.is_at_level_3.store(is_at_level_3, std::sync::atomic::Ordering::Relaxed);
-        push(&client, 10).await.expect("a commit");
-        let before = client.memory.len();
-        let refused = transact(&client, move |cx| {
-            Box::pin(async move {
-                let put = |number| Mutation::put(Key::new(format!("s{number}"), ""), vec![0; string_bytes]);
-                cx.keys.write((0..strings).map(put).collect()).await?;
-                let mut list = List::open_or_new(&cx, &KEY).await?;
-                list.push(End::Left, &[Bytes::from_static(b"x")]).await?;
-                list.save(&cx).await
-            })
-        });
-        refused.await.expect_err("too much for one batch");
-        assert_eq!(client.memory.len(), before, "{strings} strings");
-    }
+    let client = Client::new(None);
+    push(&client, 10).await.expect("a commit");
+    let before = client.memory.len();
+    let refused = transact(&client, move |cx| {
+        Box::pin(async move {
+            let put = |number| Mutation::put(Key::new(format!("s{number}"), ""), "v");
+            cx.keys.write((0..undb_types::LARGE_BATCH_LEN_MAX).map(put).collect()).await?;
+            let mut list = List::open_or_new(&cx, &KEY).await?;
+            list.push(End::Left, &[Bytes::from_static(b"x")]).await?;
+            list.save(&cx).await
+        })
+    });
+    refused.await.expect_err("too much for one batch");
+    assert_eq!(client.memory.len(), before);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The expiry of large hashes, their conversion, and the removal of their fields.
 
-use super::{KEY, call, collect_everything, context, context_at_level_3, cost};
+use super::{KEY, call, collect_everything, context, context_without_registry, cost};
 use crate::command::{Existing, Hash, HashFormat, command, restore_value};
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
@@ -59,7 +59,7 @@ async fn a_conversion_that_stops_at_any_write_loses_no_field_and_is_continued() 
         for writes in 0.. {
             let mut client = Client::new(None);
             for line in [hset("k", len), "EXPIRE k 40".to_owned()] {
-                call(context_at_level_3(&client), &line).await.expect("a write");
+                call(context_without_registry(&client), &line).await.expect("a write");
             }
             assert_eq!(
                 (format_of(&client).await, client.memory.len()),
@@ -89,7 +89,7 @@ async fn a_conversion_that_stops_at_any_write_loses_no_field_and_is_continued() 
 async fn a_conversion_keeps_the_fields_that_other_proxies_write_between_its_steps() {
     let client = Client::new(None);
     for line in [hset("k", 2800), "EXPIRE k 40".to_owned()] {
-        call(context_at_level_3(&client), &line).await.expect("a write");
+        call(context_without_registry(&client), &line).await.expect("a write");
     }
     // Writes come between all steps only if there are no turns.
     client.memory.lacks_turns.store(true, Relaxed);
@@ -103,7 +103,7 @@ async fn a_conversion_keeps_the_fields_that_other_proxies_write_between_its_step
         // A new field conflicts with a waiting commit, so only some steps add one.
         added += usize::from(step % 4 == 0);
         let line = format!("HSET k f0000 w f1000 w f2799 w a{added} w");
-        call(context_at_level_3(&client), &line).await.expect("a write");
+        call(context_without_registry(&client), &line).await.expect("a write");
     }
     client.memory.now_ms.fetch_add(99_000, Relaxed);
     assert!(added > 1);

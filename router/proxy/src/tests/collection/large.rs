@@ -110,25 +110,6 @@ async fn a_small_hash_is_deleted_with_its_fields_in_one_write() {
 }
 
 #[tokio::test]
-async fn the_collector_of_level_3_skips_only_the_entries_of_types_that_it_does_not_know() {
-    for (line, is_skipped) in [
-        (format!("SETRANGE k 0 {}", "x".repeat(40_000)), true),
-        (format!("HSET k{}", words(100, |n| format!("f{n} v"))), true),
-        (format!("RPUSH k{}", words(100, |n| format!("{n:0>1000}"))), false),
-    ] {
-        let client = Client::new(None);
-        call(context(&client), &line).await.expect("a write");
-        let (records, _) = client.memory.walk(Walk::keys(None), usize::MAX).await.expect("a table in memory");
-        let entry = records.iter().find(|found| found.record.kind == 8).expect("a registry entry");
-        let entry = client.memory.get(vec![entry.key.clone()], true).await.expect("a read").pop().flatten();
-        let registered_ms =
-            u64::from_be_bytes(entry.expect("an entry").value[..8].try_into().expect("a time"));
-        // That collector looks only at the entries that were registered in the past.
-        assert_eq!(registered_ms > client.memory.now_ms.load(Relaxed) + 3_600_000, is_skipped);
-    }
-}
-
-#[tokio::test]
 async fn a_large_hash_outlives_the_expiry_that_a_proxy_of_level_3_gave_its_fields() {
     for len in [100, 1000] {
         let mut client = Client::new(None);

@@ -1,23 +1,16 @@
 //! Commands on more keys than one transaction takes.
 
 use super::{call, context};
-use crate::command::Context;
 use crate::resp::Reply;
 use crate::tests::Client;
 use std::sync::atomic::Ordering::Relaxed;
 use undb_sdk::{Batch, Mutation};
 use undb_types::{LARGE_BATCH_LEN_MAX, TRANSACTION_RECORDS_MAX};
 
-fn strict(client: &Client) -> Context {
-    let cx = context(client);
-    cx.collections.requires_atomic_multi_key.store(true, Relaxed);
-    cx
-}
-
 async fn assert_refused(client: &Client, line: &str) {
     let writes = client.memory.writes();
-    let text = call(strict(client), line).await.expect_err("it needs parts").0;
-    assert!(text.starts_with("ERR ") && text.contains("require_atomic_multi_key"), "{text}");
+    let text = call(context(client), line).await.expect_err("it exceeds a transaction").0;
+    assert!(text.starts_with("ERR ") && text.contains("split it into commands"), "{text}");
     assert_eq!(client.memory.writes(), writes);
 }
 
@@ -62,9 +55,9 @@ async fn a_large_mget_reads_a_paged_string_at_the_moment_of_its_other_keys() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_requires_atomic_commands_refuses_those_past_the_limits_without_effect() {
+async fn a_command_past_the_limits_is_refused_without_effect() {
     let mut client = Client::new(None);
-    assert_eq!(call(strict(&client), "MSET 0 old far:0 old").await, Ok(Reply::OK));
+    assert_eq!(call(context(&client), "MSET 0 old far:0 old").await, Ok(Reply::OK));
     let keys: String = (0..=TRANSACTION_RECORDS_MAX).map(|n| format!(" {n}")).collect();
     let pairs: String = (0..3).map(|n| format!(" {n} {}", "x".repeat(11 << 20))).collect();
     for line in [format!("MSET{pairs}"), format!("DEL{keys}"), format!("EXISTS{keys}")] {
@@ -74,17 +67,18 @@ async fn a_proxy_that_requires_atomic_commands_refuses_those_past_the_limits_wit
 }
 
 #[tokio::test]
-async fn below_level_4_such_a_proxy_refuses_only_commands_that_span_shards() {
-    let client = Client::new(None);
-    client.memory.is_at_level_3.store(true, Relaxed);
-    let one = || Reply::Bulk("1".into());
-    for (line, reply) in [
-        ("MSET a 1 KEY 1", Reply::OK),
-        ("MGET a KEY", Reply::Array(vec![one(), one()])),
-        ("EXISTS a KEY", Reply::Int(2)),
-        ("DEL a KEY", Reply::Int(2)),
-    ] {
-        assert_refused(&client, &line.replace("KEY", "far:b")).await;
-        assert_eq!(call(strict(&client), &line.replace("KEY", "b")).await, Ok(reply), "{line}");
+async fn keys_and_dbsize_read_one_moment_of_a_table_with_several_pages() {
+    for line in ["KEYS *moved", "DBSIZE"] {
+        let client = Client::new(None);
+        client.memory.keeps_snapshots.store(true, Relaxed);
+        let pairs: String = (0..10_000).map(|n| format!(" k{n} v")).collect();
+        call(context(&client), &format!("MSET z-moved v{pairs}")).await.expect("a write");
+        // Once the snapshot is open, a key moves from the last page to the first.
+        let rename = Batch::new().and(Mutation::delete("z-moved")).and(Mutation::put("a-moved", "v"));
+        client.memory.others.lock().push_back(rename.and(Mutation::put("new", "v")));
+        let expected =
+            if line == "DBSIZE" { Reply::Int(10_001) } else { Reply::Array(vec![Reply::text("z-moved")]) };
+        assert_eq!(call(context(&client), line).await, Ok(expected));
+        assert_eq!(client.memory.len(), 10_002, "the table was changed during the read");
     }
 }

@@ -16,7 +16,7 @@ fn puts(keys: &[&'static str], value: &'static str) -> Batch {
 }
 
 #[tokio::test]
-async fn a_command_on_several_shards_is_one_write_and_holds_no_splits() {
+async fn a_command_on_several_shards_is_one_write() {
     let mut client = Client::new(None);
     for line in ["RPUSH l a b c", "SADD s 1 2", "ZADD z 1 m", "HSET h f v", "PFADD p x", "XADD far:x 1-1 f v"]
     {
@@ -53,7 +53,6 @@ async fn a_command_on_several_shards_is_one_write_and_holds_no_splits() {
         );
     }
     assert_eq!(client.ask("RENAME sorted other").await, "+OK");
-    assert_eq!(client.memory.holds.load(Relaxed), 0);
 }
 
 #[tokio::test]
@@ -155,35 +154,18 @@ async fn a_large_move_between_shards_that_stops_at_any_write_loses_nothing_and_l
 }
 
 #[tokio::test]
-async fn mset_is_atomic_up_to_the_limits_of_a_transaction_and_then_runs_in_parts() {
+async fn mset_is_atomic_up_to_the_limits_of_a_transaction() {
     let mset = |count: usize, bytes: usize| -> String {
         (0..count).map(|n| format!(" k{n} {0} far:{n} {0}", "x".repeat(bytes))).collect()
     };
-    for (count, bytes, is_atomic) in [(3000, 1, true), (10, 1 << 20, true), (17, 1 << 20, false)] {
+    for (count, bytes) in [(3000, 1), (10, 1 << 20)] {
         let client = Client::new(None);
         assert_eq!(call(context(&client), &format!("MSET{}", mset(count, bytes))).await, Ok(Reply::OK));
-        assert_eq!((client.memory.len(), client.memory.writes() == 1), (2 * count, is_atomic));
+        assert_eq!((client.memory.len(), client.memory.writes()), (2 * count, 1));
     }
     let client = Client::new(None);
     assert!(call(context(&client), &format!("MSET a 1 far:{} 2", "k".repeat(70_000))).await.is_err());
     assert_eq!(client.memory.len(), 0);
-}
-
-#[tokio::test]
-async fn stores_that_refuse_transactions_leave_commands_as_they_are_at_level_3() {
-    for (line, reply) in [
-        ("MSET a 1 far:a 1", Some(Reply::OK)),
-        ("DEL s far:none", Some(Reply::Int(1))),
-        ("EXISTS s far:none", Some(Reply::Int(1))),
-        ("MSETNX a 1 far:a 1", None),
-        ("SMOVE s far:s 1", None),
-        ("SUNION s far:s", None),
-    ] {
-        let mut client = Client::new(None);
-        client.ask("SADD s 1").await;
-        client.memory.refuses_transactions.store(true, Relaxed);
-        assert_eq!(call(context(&client), line).await, reply.ok_or(crate::Failure::CROSS_SLOT), "{line}");
-    }
 }
 
 #[tokio::test]

@@ -175,7 +175,7 @@ async fn a_copy_that_has_lost_writes_only_what_has_changed_during_its_turn() {
     }
     let before = client.memory.writes();
     assert_eq!(write.await, Ok(Reply::Int(5)));
-    assert_eq!(client.memory.writes() - before, 2, "the changed field, and the switch");
+    assert_eq!(client.memory.writes() - before, 3, "the changed field, the switch, and the registry entry");
     assert_eq!(client.ask("HGET k a").await, "$1 1");
 }
 

@@ -1,6 +1,6 @@
 //! Strings that are stored in pages. `tests::reference` compares their commands with Redis.
 
-use super::{KEY, call, collect_everything, context, context_at_level_3, cost};
+use super::{KEY, call, collect_everything, context, cost};
 use crate::Failure;
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
@@ -65,16 +65,6 @@ async fn a_string_that_exceeds_a_record_can_be_dumped_restored_and_combined() {
     assert_eq!(client.ask("BITOP OR both copy").await, ":17500001");
     assert_eq!(client.ask("BITPOS both 1").await, ":140000000");
     assert_eq!(client.ask("EXPIRETIME copy").await, ":4102444800");
-}
-
-#[tokio::test]
-async fn below_level_4_a_string_stays_one_record() {
-    let client = Client::new(None);
-    call(context_at_level_3(&client), "SETBIT k 800000 1").await.expect("a write");
-    let top = client.memory.get(vec![Key::new("k", "")], false).await.expect("a read").pop().flatten();
-    assert_eq!(top.map(|top| (top.kind, top.value_len)), Some((0, 100_001)));
-    let refusal = call(context_at_level_3(&client), "SETBIT k 200000000 1").await.expect_err("too long");
-    assert!(refusal.0.contains("maximum allowed size"), "{refusal:?}");
 }
 
 #[tokio::test]

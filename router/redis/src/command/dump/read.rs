@@ -80,13 +80,11 @@ async fn collection_payload(cx: Context, key: Bytes, kind: u32) -> Outcome {
     };
     let chosen = cx.collections.dump_stream_encoding.get().copied();
     if chosen.is_none() && rdb::StreamEncoding::matters_for(&value) {
-        static WARNED: std::sync::Once = std::sync::Once::new();
-        WARNED.call_once(|| {
-            tracing::warn!(
-                "DUMP returned a stream with a field or value of 16,378 or 2,097,146 bytes in the form of Redis 7.0, which \
-                 can crash Redis 8.8 and Valkey 9.1; set dump_stream_encoding for the servers that restore it"
-            );
-        });
+        return Err(Failure::new(
+            "ERR the stream has a field or value of 16,378 or 2,097,146 bytes, and the wrong encoding of it crashes the server \
+             that restores it; set the proxy's dump_stream_encoding to \"padded\" for Redis 7.0 or to \"compact\" for Redis 8.8, \
+             Valkey 9.1 and later, or use `undb export --stream-encoding`",
+        ));
     }
     Ok(Reply::Bulk(rdb::encode_payload_with(&value, chosen.unwrap_or_default()).into()))
 }

@@ -1,6 +1,7 @@
 //! Writes a whole key, for RESTORE and for `undb import`.
 //!
-//! One transaction replaces the key. Only below cluster level 4 does a hash that exceeds one commit then grow part by part.
+//! One transaction replaces the key. A hash that exceeds one commit then grows part by part only inside a transaction, or in
+//! the import of a user who may not write the collector's registry.
 
 use crate::Failure;
 use crate::collection::{Group, GroupState, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
@@ -80,7 +81,7 @@ async fn restore(
     original: Option<u64>,
 ) -> Result<(), Failure> {
     let first_len = match &*value {
-        Value::Hash(fields) => part_len(cx, key, fields, field_bytes).await,
+        Value::Hash(fields) => part_len(key, fields, field_bytes),
         _ => 0,
     };
     if matches!(&*value, Value::Hash(fields) if first_len < fields.len())
@@ -228,7 +229,7 @@ async fn grow_hash(cx: &Context, key: &Bytes, created: Hash, mut fields: &[Field
             _ => return Ok(()),
         };
         let next = &fields[..fields.len().min(FIELDS_MAX)];
-        let (part, rest) = fields.split_at(part_len(cx, key, next, field_bytes).await);
+        let (part, rest) = fields.split_at(part_len(key, next, field_bytes));
         let found = cx.keys.get(part.iter().map(|(name, _)| hash.field(key, name)).collect(), false).await?;
         let absent =
             part.iter().zip(found).filter_map(|(field, found)| found.is_none().then_some(field)).collect();

@@ -15,13 +15,12 @@ pub use level_3::expire_in_steps;
 
 use super::{SMALL_LEN_MAX, names_of, part_len};
 use crate::Failure;
-use crate::command::model::{Hash, HashFormat, Item, KIND_HASH, same_expiry, top};
+use crate::command::model::{Hash, HashFormat, Item, same_expiry, top};
 use crate::command::{Context, FIELDS_MAX, unless_hash};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
 use undb_sdk::{Batch, Expiry, Mutation, Record};
-use undb_types::Feature;
 
 /// Returns the expiry for a field that is written now. The write must be conditional on the version of `top`.
 pub async fn field_expiry(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Expiry, Failure> {
@@ -116,7 +115,7 @@ async fn convert(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<
 
 async fn stage_format(cx: &Context, key: &Bytes, hash: Hash, format: HashFormat) -> Result<Hash, Failure> {
     if hash.format == HashFormat::ExpiringFields {
-        cx.transaction()?.register(key, hash.generation, KIND_HASH);
+        cx.transaction()?.register(key, hash.generation);
     }
     let hash = Hash { format, ..hash };
     cx.keys.write(Batch::new().and(hash.put(key, Expiry::Keep))).await?;
@@ -138,15 +137,11 @@ pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> 
         let (mut page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
         page.retain(|field| field.record.expire_at_ms != 0);
         while !page.is_empty() {
-            let len = part_len(cx, key, &page, |field: &Found| field.key.sort.len()).await;
+            let len = part_len(key, &page, |field: &Found| field.key.sort.len());
             let persist = |field: Found| Mutation::set_expiry(field.key, Expiry::Forever);
-            let batch: Vec<Mutation> = page.drain(..len).map(persist).collect();
-            // Stores that know guards refuse this write of fields unless it has a guard of its own. The others refuse guards.
-            let guarded = cx.keys.write(batch.iter().cloned().map(unless_hash).collect()).await;
-            match cx.collections.level.unless_refused(Feature::KindGuards, guarded) {
-                Some(written) => written?,
-                None => cx.keys.write(batch.into_iter().collect()).await?,
-            };
+            // The stores refuse this write of fields unless it has a guard of its own.
+            let batch: Batch = page.drain(..len).map(persist).map(unless_hash).collect();
+            cx.keys.write(batch).await?;
         }
         if next.is_none() {
             return advance(cx, key, hash, HashFormat::Converting, HashFormat::Registered).await.map(drop);

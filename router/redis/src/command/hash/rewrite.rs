@@ -5,7 +5,7 @@
 
 use crate::Failure;
 use crate::command::Context;
-use crate::command::model::{Hash, KIND_HASH, top};
+use crate::command::model::{Hash, top};
 use bytes::Bytes;
 use undb_sdk::{Expiry, Mutation};
 
@@ -21,7 +21,7 @@ pub async fn replace(
     }
     let hash = Hash { len: fields.len() as u64, ..Hash::written_ahead() };
     let staged = cx.transaction()?;
-    staged.register(key, hash.generation, KIND_HASH);
+    staged.register(key, hash.generation);
     staged.add_unreferenced(
         fields
             .iter()

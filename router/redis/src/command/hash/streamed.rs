@@ -13,7 +13,7 @@
 use super::expiry::mark_as_copying;
 use super::{PART_BYTES_MAX, PART_LEN_MAX, field_name, part_len};
 use crate::Failure;
-use crate::command::model::{Hash, HashFormat, KIND_HASH, top};
+use crate::command::model::{Hash, HashFormat, top};
 use crate::command::{Contender, Context, FIELDS_MAX};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
@@ -25,20 +25,12 @@ use undb_sdk::{Batch, Change, Expiry, Key, Mutation, WriteOutcome};
 /// The name of a field and its new value, or `None` to remove it.
 type Field = (Bytes, Option<Bytes>);
 
-/// Sets or removes fields, and returns how many have come or gone. Returns `None`, and changes nothing, inside a transaction or
-/// below cluster level 4.
-pub(super) async fn change_fields(
-    cx: &Context,
-    key: &Bytes,
-    changes: &[Field],
-) -> Result<Option<i64>, Failure> {
-    if cx.is_staged() || !cx.allows_large_hashes().await {
-        return Ok(None);
-    }
+/// Sets or removes fields, and returns how many have come or gone. It must run outside a transaction.
+pub(super) async fn change_fields(cx: &Context, key: &Bytes, changes: &[Field]) -> Result<i64, Failure> {
     let cx = &cx.clone().at_primary_if(true);
     cx.item(key).await?.hash()?;
     let new = Hash::written_ahead();
-    let generations = vec![(key.clone(), new.generation, KIND_HASH)];
+    let generations = vec![(key.clone(), new.generation)];
     let mut copy = HashCopy {
         key,
         changes: changes.iter().cloned().collect(),
@@ -55,7 +47,10 @@ pub(super) async fn change_fields(
     if !copy.is_switching {
         cx.drop_generation(key, new).await;
     }
-    changed.map(Some)
+    if changed.is_ok() {
+        copy.registration.release().await;
+    }
+    changed
 }
 
 /// A changed copy of a hash.
@@ -203,7 +198,7 @@ impl HashCopy<'_> {
     async fn copy(&mut self, cx: &Context, mut fields: &[Found], has_values: bool) -> Result<(), Failure> {
         while !fields.is_empty() {
             let size = |field: &Found| field.key.sort.len() + field.record.value_len as usize;
-            let (part, rest) = fields.split_at(part_len(cx, self.key, fields, size).await);
+            let (part, rest) = fields.split_at(part_len(self.key, fields, size));
             let keys: Vec<Key> = part.iter().map(|field| field.key.clone()).collect();
             let records = match has_values {
                 true => part.iter().map(|field| Some(field.record.clone())).collect(),
@@ -255,7 +250,7 @@ impl HashCopy<'_> {
         while !fields.is_empty() {
             self.registration.renew().await?;
             let size = |(name, value): &Field| name.len() + value.as_ref().map_or(0, Bytes::len);
-            let len = part_len(cx, self.key, &fields[..fields.len().min(FIELDS_MAX)], size).await;
+            let len = part_len(self.key, &fields[..fields.len().min(FIELDS_MAX)], size);
             let mut batch = Batch::new();
             for (name, value) in &fields[..len] {
                 let mutation = match value {

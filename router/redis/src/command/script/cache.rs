@@ -113,7 +113,7 @@ impl Scripts {
     /// Forgets a table's scripts on the relay and on all proxies.
     pub(super) async fn flush(&self, bus: &Bus) -> Result<(), Failure> {
         bus.forget(SHARED_PREFIX).await?;
-        // The relay of an older store begins no new epoch.
+        // The scripts of the earlier epoch would otherwise stay in memory.
         self.cache.lock().retain(|name, _| name.table != bus.table());
         Ok(())
     }

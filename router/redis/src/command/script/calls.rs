@@ -39,7 +39,6 @@ pub async fn call(
 fn concerns_the_command(failure: &Failure) -> bool {
     use ErrorCode::{InvalidArgument, NotAnInteger, Overflow, WrongKind};
     matches!(failure.1, InvalidArgument | WrongKind | NotAnInteger | Overflow)
-        && *failure != Failure::CROSS_SLOT
 }
 
 fn allowed(args: &[Bytes], access: Access) -> Result<&'static Command, Failure> {

@@ -1,4 +1,5 @@
-//! Changes the expiry of a large hash below cluster level 4, where every field carries it.
+//! Changes the expiry of a large hash whose fields all carry it, for a user of the CLI who may not write the registry, and so
+//! cannot convert the hash.
 //!
 //! IMPORTANT: the fields have no expiry until the hash has its new one, and neither have the fields that are written meanwhile.
 //! If the change ends half-way, fields may outlive the hash, but none is missing.
