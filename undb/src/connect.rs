@@ -49,6 +49,22 @@ pub struct OnTable {
     pub connect: Connect,
 }
 
+/// Refuses the default address of a proxy while UNDB_ENDPOINT names another cluster, because the command and the token would reach
+/// the wrong one. `remedy` names the variable and the flag that take the proxy's address.
+pub fn check_default_proxy(address: &str, remedy: &str) -> Outcome<()> {
+    check_endpoint(&std::env::var("UNDB_ENDPOINT").unwrap_or_default(), address, remedy)
+}
+
+fn check_endpoint(endpoint: &str, address: &str, remedy: &str) -> Outcome<()> {
+    match endpoint {
+        "" | "127.0.0.1:7380" | "localhost:7380" => Ok(()),
+        _ => Err(Failure::usage(format!(
+            "UNDB_ENDPOINT is {endpoint}, but this command connects to a proxy, and the default one at {address} may belong to \
+             another cluster; nothing was sent; set {remedy}"
+        ))),
+    }
+}
+
 impl Connect {
     /// The SDK's options.
     pub fn options(&self) -> Outcome<Options> {
@@ -128,6 +144,15 @@ pub fn seconds(timeout: f64) -> Outcome<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_proxy_is_refused_unless_the_endpoint_is_the_default_too() {
+        let check = |endpoint| check_endpoint(endpoint, "127.0.0.1:7379", "UNDB_PROXY");
+        assert!(["", "127.0.0.1:7380", "localhost:7380"].into_iter().all(|endpoint| check(endpoint).is_ok()));
+        for endpoint in ["db.example:7380", "127.0.0.1:8380"] {
+            assert!(check(endpoint).expect_err("another cluster").message.ends_with("set UNDB_PROXY"));
+        }
+    }
     use crate::exit::Exit;
     use clap::Parser;
 

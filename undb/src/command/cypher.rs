@@ -1,7 +1,7 @@
 //! `undb cypher`: one statement to the HTTP API of a graph proxy.
 
 use crate::bytes_text::counted;
-use crate::connect::{Credentials, seconds};
+use crate::connect::{Credentials, check_default_proxy, seconds};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use reqwest::{Certificate, Client, Identity, StatusCode, Url};
@@ -25,7 +25,7 @@ Examples:
   undb cypher --table social --json --file query.cypher
 
 The statement is one transaction. The command connects to a graph proxy, so its address comes from
---graph-proxy or UNDB_GRAPH_PROXY, and not from UNDB_ENDPOINT. Warnings go to stderr.
+--graph-proxy or UNDB_GRAPH_PROXY, which is required if UNDB_ENDPOINT names another cluster.
 Exit codes: 0 success, 3 unavailable, 6 invalid statement, 8 unknown outcome, 10 rows are missing.";
 
 /// Run one Cypher statement on a graph proxy and print the result
@@ -53,9 +53,9 @@ pub struct Args {
     /// If a budget is exhausted, print the rows found so far and exit with 10, instead of failing
     #[arg(long)]
     allow_partial: bool,
-    /// HTTP address of the graph proxy; UNDB_ENDPOINT is not used
-    #[arg(long, env = "UNDB_GRAPH_PROXY", default_value = DEFAULT_PROXY, value_name = "HOST:PORT")]
-    graph_proxy: String,
+    /// HTTP address of the graph proxy [default: 127.0.0.1:7382, unless UNDB_ENDPOINT names another cluster]
+    #[arg(long, env = "UNDB_GRAPH_PROXY", value_name = "HOST:PORT")]
+    graph_proxy: Option<String>,
     /// Connect without TLS, even if a CA file is configured
     #[arg(long)]
     plain: bool,
@@ -64,6 +64,12 @@ pub struct Args {
     timeout: f64,
     #[command(flatten)]
     credentials: Credentials,
+}
+
+impl Args {
+    fn graph_proxy(&self) -> &str {
+        self.graph_proxy.as_deref().unwrap_or(DEFAULT_PROXY)
+    }
 }
 
 #[derive(Deserialize)]
@@ -99,20 +105,17 @@ fn parameter(text: &str) -> Result<(String, Value), String> {
 
 /// Sends the statement and prints its result.
 pub async fn run(args: Args) -> Outcome {
+    if args.graph_proxy.is_none() {
+        check_default_proxy(
+            DEFAULT_PROXY,
+            "UNDB_GRAPH_PROXY or --graph-proxy to the HTTP address of your graph proxy",
+        )?;
+    }
     let query = match (&args.file, args.statement.as_deref()) {
         (Some(file), _) => read_document(file, REQUEST_BYTES_MAX, "a statement")?,
         (None, None | Some("-")) => read_document(Path::new("-"), REQUEST_BYTES_MAX, "a statement")?,
         (None, Some(statement)) => statement.to_owned(),
     };
-    let endpoint = std::env::var("UNDB_ENDPOINT").unwrap_or_default();
-    if args.graph_proxy == DEFAULT_PROXY
-        && !["", "127.0.0.1:7380", "localhost:7380"].contains(&endpoint.as_str())
-    {
-        output::note(format_args!(
-            "warning: connecting to the graph proxy at {DEFAULT_PROXY}, which may not belong to the cluster at UNDB_ENDPOINT \
-             ({endpoint}); set --graph-proxy or UNDB_GRAPH_PROXY"
-        ));
-    }
     let parameters: Map<String, Value> = args.param.iter().cloned().collect();
     let mut request = json!({"query": query, "parameters": parameters, "read_only": args.read_only});
     if args.allow_partial {
@@ -185,7 +188,7 @@ async fn require_http(args: &Args, client: &Client, mut url: Url) -> Outcome<()>
     // The statement gets a new connection, because a proxy may close one that has not sent a token.
     let response = client.head(url).header("connection", "close").send().await;
     response.map(drop).map_err(|error| {
-        let (address, cause) = (&args.graph_proxy, root_cause(&error));
+        let (address, cause) = (args.graph_proxy(), root_cause(&error));
         let message =
             format!("{address} did not answer an HTTP request ({cause}), so the statement was not sent; {CHECK_ADDRESS}");
         Failure::new(Exit::Unavailable, message)
@@ -218,7 +221,7 @@ fn client(args: &Args) -> Outcome<(Client, Url)> {
     let client = builder
         .build()
         .map_err(|error| Failure::invalid(format!("cannot set up TLS: {}", root_cause(&error))))?;
-    let address = &args.graph_proxy;
+    let address = args.graph_proxy();
     let table = percent_encoding::utf8_percent_encode(&args.table, NOT_IN_NAMES);
     let url = Url::parse(&format!(
         "{}://{address}/v1/graphs/{table}/cypher",
@@ -236,7 +239,7 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 fn unanswered(args: &Args, error: &reqwest::Error) -> Failure {
-    let cause = format!("{}: {}", args.graph_proxy, root_cause(error));
+    let cause = format!("{}: {}", args.graph_proxy(), root_cause(error));
     if error.is_connect() || error.is_builder() || args.read_only {
         return Failure::new(Exit::Unavailable, format!("{cause}; {CHECK_ADDRESS}"));
     }
@@ -244,7 +247,7 @@ fn unanswered(args: &Args, error: &reqwest::Error) -> Failure {
 }
 
 fn not_a_graph_proxy(args: &Args) -> Failure {
-    let message = format!("{} did not answer like a graph proxy; {CHECK_ADDRESS}", args.graph_proxy);
+    let message = format!("{} did not answer like a graph proxy; {CHECK_ADDRESS}", args.graph_proxy());
     Failure::new(Exit::Unavailable, message)
 }
 

@@ -1,6 +1,6 @@
 //! `undb resp`: one Redis command to a proxy, where there is no other Redis client.
 
-use crate::connect::Credentials;
+use crate::connect::{Credentials, check_default_proxy};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use redis::aio::MultiplexedConnection;
@@ -29,7 +29,7 @@ Examples:
   undb resp --proxy undb-proxy:6379 --plain PING     without TLS, although UNDB_CA_FILE is set
 
 This is a minimal Redis client for images and Pods without redis-cli. It connects to a proxy, so its
-address comes from --proxy or UNDB_PROXY, and not from UNDB_ENDPOINT.
+address comes from --proxy or UNDB_PROXY, which is required if UNDB_ENDPOINT names another cluster.
 Exit codes: 0 success, 1 nil reply, 3 proxy unreachable, 4 wrong token, 6 error reply.";
 
 /// Send one Redis command to a proxy and print the reply
@@ -39,9 +39,9 @@ pub struct Args {
     /// The Redis command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
-    /// Redis address of the proxy; UNDB_ENDPOINT is not used
-    #[arg(long, env = "UNDB_PROXY", default_value = DEFAULT_PROXY, value_name = "HOST:PORT")]
-    proxy: String,
+    /// Redis address of the proxy [default: 127.0.0.1:7379, unless UNDB_ENDPOINT names another cluster]
+    #[arg(long, env = "UNDB_PROXY", value_name = "HOST:PORT")]
+    proxy: Option<String>,
     /// Connect without TLS, even if a CA file is configured
     #[arg(long)]
     plain: bool,
@@ -55,37 +55,27 @@ pub struct Args {
     credentials: Credentials,
 }
 
-/// Refuses a word of the Redis command that was clearly meant as a flag. Programs may send other such words as data.
-fn check_flags_in(command: &[OsString]) -> Outcome<()> {
-    const FLAGS_OF_OTHER_COMMANDS: [&str; 5] = ["dry-run", "endpoint", "help", "json", "yes"];
-    let own = <Args as clap::Args>::augment_args(clap::Command::new("resp"));
-    for name in command.iter().filter_map(|word| super::kv::io::flag_name(word)) {
-        let advice =
-            "Flags come before the Redis command; see --help. If it is data, put `--` before the command";
-        if FLAGS_OF_OTHER_COMMANDS.contains(&name)
-            || own.get_arguments().any(|flag| flag.get_long() == Some(name))
-        {
-            return Err(Failure::usage(format!("`--{name}` looks like a flag. {advice}")));
-        }
-        output::note(format_args!("warning: `--{name}` looks like a flag, but is sent as data. {advice}"));
+impl Args {
+    fn proxy(&self) -> &str {
+        self.proxy.as_deref().unwrap_or(DEFAULT_PROXY)
     }
-    Ok(())
 }
 
 /// Sends it and prints what comes back.
 pub async fn run(args: Args) -> Outcome {
-    check_flags_in(&args.command)?;
-    let endpoint = std::env::var("UNDB_ENDPOINT").unwrap_or_default();
-    if may_be_another_cluster(&args.proxy, &endpoint) {
-        output::note(format_args!(
-            "warning: connecting to the proxy at {DEFAULT_PROXY}, which may not belong to the cluster at \
-             UNDB_ENDPOINT ({endpoint}); set --proxy or UNDB_PROXY to that cluster's Redis address"
-        ));
+    if let Some(name) = args.command.iter().find_map(|word| super::kv::io::flag_name(word)) {
+        return Err(Failure::usage(format!(
+            "`--{name}` looks like a flag. Flags come before the Redis command; see --help. If it is data, put `--` before the \
+             command"
+        )));
+    }
+    if args.proxy.is_none() {
+        check_default_proxy(DEFAULT_PROXY, "UNDB_PROXY or --proxy to the Redis address of your proxy")?;
     }
     let within = crate::connect::seconds(args.timeout)?;
     let answer = tokio::time::timeout(within, ask(&args, within)).await;
     let answer =
-        answer.map_err(|_late| unreachable(format!("{}: no answer within --timeout", args.proxy)))??;
+        answer.map_err(|_late| unreachable(format!("{}: no answer within --timeout", args.proxy())))??;
     if answer == Value::Nil {
         return Err(Failure::new(Exit::Absent, "nil"));
     }
@@ -95,22 +85,16 @@ pub async fn run(args: Args) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// True if the proxy is the default one, but the other commands are pointed away from the default cluster.
-/// An endpoint is the address of an access server, so the proxy's address cannot be derived from it.
-fn may_be_another_cluster(proxy: &str, endpoint: &str) -> bool {
-    proxy == DEFAULT_PROXY && !["", "127.0.0.1:7380", "localhost:7380"].contains(&endpoint)
-}
-
 async fn ask(args: &Args, within: Duration) -> Outcome<Value> {
     match args.credentials.tls()?.filter(|_| !args.plain) {
         Some(options) => {
             let tls = Tls::open(options)?;
-            let connect = async || tls::connect(&args.proxy, &tls).await;
+            let connect = async || tls::connect(args.proxy(), &tls).await;
             ask_over(patiently(within, connect).await?, args, within).await
         }
         None => {
-            let failed = |source| DialError::Tcp { address: args.proxy.clone(), source };
-            let connect = async || TcpStream::connect(&args.proxy).await.map_err(failed);
+            let failed = |source| DialError::Tcp { address: args.proxy().into(), source };
+            let connect = async || TcpStream::connect(args.proxy()).await.map_err(failed);
             ask_over(patiently(within, connect).await?, args, within).await
         }
     }
@@ -132,7 +116,7 @@ async fn ask_over<S>(stream: S, args: &Args, within: Duration) -> Outcome<Value>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let refused = |error: RedisError| refused(&args.proxy, &error);
+    let refused = |error: RedisError| refused(args.proxy(), &error);
     let mut info = RedisConnectionInfo::default().set_skip_set_lib_name();
     if let Some(token) = args.credentials.token()? {
         info = info.set_password(token);
@@ -214,14 +198,6 @@ fn is_nested(value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_default_proxy_is_questioned_only_when_the_endpoint_is_not_the_default() {
-        assert!(may_be_another_cluster(DEFAULT_PROXY, "db.example:7380"));
-        assert!(!may_be_another_cluster("db.example:7379", "db.example:7380"));
-        assert!(!may_be_another_cluster(DEFAULT_PROXY, "127.0.0.1:7380"));
-        assert!(!may_be_another_cluster(DEFAULT_PROXY, ""));
-    }
 
     #[test]
     fn answers_are_printed_a_line_a_value() {
