@@ -185,28 +185,33 @@ fn a_paged_string_is_read_as_a_whole(dev: &Dev) {
 
 fn a_flag_is_no_value(dev: &Dev) {
     kv(dev, "put config old");
-    for command in
-        ["kv put config --if-not-exists", "kv put config --tll=5", "kv cas config --stdin --expect old"]
-    {
+    for command in [
+        "kv put config --if-not-exists",
+        "kv put config --tll=5",
+        "kv put config -if-absent",
+        "kv cas config --stdin --expect old",
+    ] {
         let ran = dev.run(&command.split(' ').collect::<Vec<_>>());
         assert!(ran.code == 2 && ran.stderr.contains("unknown flag"), "{command}: {}", ran.stderr);
     }
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--table", "other"]).code, 2);
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--dry-run"]).code, 2);
+    assert_eq!(undb(&["resp", "--proxy", &dev.resp, "set", "config", "--verbose"]).code, 2);
     assert_eq!(kv(dev, "get config"), "old");
-    let ran = undb(&["resp", "--proxy", &dev.resp, "set", "config", "--verbose"]);
-    assert!(ran.code == 0 && ran.stderr.contains("is sent as data"), "{}", ran.stderr);
-    assert_eq!(kv(dev, "get config"), "--verbose");
-    for value in ["-5", "-abc", "-", "---", "-- comment", "-----BEGIN CERTIFICATE-----", "--a sentence"] {
+    for value in ["-5", "-abc", "---", "-- comment", "-----BEGIN CERTIFICATE-----", "--a sentence"] {
         dev.good(&["kv", "put", "config", value]);
         assert_eq!(kv(dev, "get config"), value);
     }
-    assert!(dev.run(&["kv", "put", "config", "-if-absent"]).stderr.contains("looks like a flag"));
     redis(dev, "hset basket apples 1");
-    let ran = dev.run(&["kv", "get", "basket", "--sort-key", "apples"]);
-    assert!(ran.code == 1 && ran.stderr.contains("not one of its fields"), "{}", ran.stderr);
+    let ran = dev.run(&["kv", "put", "basket", "2", "--sort-key", "apples"]);
+    assert!(ran.code == 6 && ran.stderr.contains("not one of its fields"), "{}", ran.stderr);
     redis(dev, "del basket");
-    assert!(dev.run_fed(&["kv", "put", "config", "-"], b"").stderr.contains("--file -"));
+    for (input, code) in [(&b"piped"[..], 0), (b"", 2)] {
+        assert_eq!(dev.run_fed(&["kv", "put", "config", "-"], input).code, code);
+        assert_eq!(kv(dev, "get config"), "piped");
+    }
+    assert_eq!(undb(&["kv", "put", "--endpoint", &dev.api, "config", "--", "-"]).code, 0);
+    assert_eq!(kv(dev, "get config"), "-");
     assert_eq!(undb(&["kv", "put", "--endpoint", &dev.api, "config", "--", "--flag"]).code, 0);
     assert_eq!(redis(dev, "-- getset config --table"), "--flag");
     assert_eq!(kv(dev, "get config"), "--table");

@@ -26,7 +26,7 @@ The record keeps its time to live. Exit code 7: the condition was not met and no
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// The new value [default: read from --file or stdin]
+    /// The new value, or - for stdin [default: read from --file or stdin]
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
     /// Read the new value from a file (- for stdin)

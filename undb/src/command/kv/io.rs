@@ -2,7 +2,6 @@
 
 use crate::bytes_text;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -66,21 +65,24 @@ impl KeyFlags {
         decoded.map(Bytes::from).map_err(|e| Failure::usage(format!("{what}: {e}")))
     }
 
-    /// A value: of the argument, the file, or stdin when something is piped in.
+    /// A value: of the argument, the file, or stdin when the argument is `-` or something is piped in.
     pub fn value(&self, argument: Option<OsString>, file: Option<&Path>) -> Outcome<Bytes> {
         argument.as_deref().map_or(Ok(()), check_value)?;
+        let names_stdin = argument.as_deref().is_some_and(|value| value == "-" && !follows_separator(value));
         match (argument, file) {
             (Some(_), Some(_)) => Err(Failure::usage("give the VALUE or --file, not both")),
-            (Some(value), None) => self.argument(value, "VALUE"),
+            (Some(value), None) if !names_stdin => self.argument(value, "VALUE"),
             (None, Some(path)) => self.decode(read(path)?, "the file"),
             (None, None) if std::io::stdin().is_terminal() => {
                 Err(Failure::usage("missing value: give VALUE or --file FILE, or pipe the value to stdin"))
             }
-            (None, None) => {
+            (_, None) => {
                 let bytes = read(Path::new("-"))?;
                 if bytes.is_empty() {
                     // A forgotten argument in a script must not overwrite a record with nothing.
-                    return Err(Failure::usage("stdin is empty; to store an empty value, pass '' as VALUE"));
+                    return Err(Failure::usage(
+                        "stdin is empty; to store an empty value, pass '' as VALUE, and to store a hyphen, put `--` before it",
+                    ));
                 }
                 self.decode(bytes, "stdin")
             }
@@ -93,7 +95,7 @@ impl KeyFlags {
 /// Proxies and `undb import` store a key with a Redis hash tag under that tag, and the SDK stores it literally. Whichever
 /// record exists is used, so that a write never creates a second one. A new record is literal.
 pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
-    super::redis::warn_if_field(table, key).await?;
+    super::redis::refuse_field_name(table, key).await?;
     let tagged = undb_redis::stored_key(key.clone());
     if !table.hash_tags() || !key.sort.is_empty() || tagged == *key {
         return Ok(key.clone());
@@ -111,28 +113,28 @@ pub fn flag_name(word: &OsStr) -> Option<&str> {
     let name = word.to_str()?.strip_prefix("--")?.split('=').next()?;
     let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
-    // Clap does not report on which side of `--` a value was.
-    (is_name && !std::env::args_os().skip_while(|other| other != "--").any(|other| other == word))
-        .then_some(name)
+    (is_name && !follows_separator(word)).then_some(name)
 }
 
-/// Refuses a VALUE that is probably a mistyped flag. Values such as `-5`, `-abc` and `-` are data.
+/// Returns true if a word stands after `--` on the command line, which Clap does not report.
+fn follows_separator(word: &OsStr) -> bool {
+    std::env::args_os().skip_while(|other| other != "--").any(|other| other == word)
+}
+
+/// Refuses a VALUE that is probably a mistyped flag, such as `--tll` or `-ttl`. Values such as `-5` and `-abc` are data.
 fn check_value(value: &OsStr) -> Outcome<()> {
-    if let Some(name) = flag_name(value) {
+    let is_own_flag = |name: &str| {
+        let kv = <super::Args as clap::Args>::augment_args(clap::Command::new("kv"));
+        let writers = kv.get_subcommands().filter(|command| matches!(command.get_name(), "put" | "cas"));
+        writers.flat_map(clap::Command::get_arguments).any(|flag| flag.get_long() == Some(name))
+    };
+    let after_one_hyphen = value.to_str().and_then(|text| text.strip_prefix('-')?.split('=').next());
+    if flag_name(value).is_some() || (after_one_hyphen.is_some_and(is_own_flag) && !follows_separator(value))
+    {
         return Err(Failure::usage(format!(
-            "unknown flag `--{name}`; see --help. To store this text as the value, put `--` before it"
+            "unknown flag `{}`; see --help. To store this text as the value, put `--` before it",
+            value.to_string_lossy().split('=').next().unwrap_or_default()
         )));
-    }
-    if value == "-" && !std::io::stdin().is_terminal() {
-        output::note(
-            "warning: the VALUE `-` is stored as a hyphen; use `--file -` to read the value from stdin",
-        );
-    }
-    let is_like_flag = matches!(value.as_encoded_bytes(), [b'-', letter, ..] if letter.is_ascii_alphabetic());
-    if is_like_flag && !std::env::args_os().any(|word| word == "--") {
-        output::note(
-            "warning: the VALUE looks like a flag, and is stored as text; put `--` before it if that is meant",
-        );
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ Examples:
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// The value [default: read from --file or stdin]
+    /// The value, or - for stdin [default: read from --file or stdin]
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
     /// Read the value from a file (- for stdin)

@@ -44,15 +44,19 @@ pub async fn read(table: &Table, stored: &Key) -> Outcome<Option<Record>> {
     }
 }
 
-/// Warns if a sort key may be meant as a field of a Redis hash, because `undb kv scan` prints both alike.
-pub async fn warn_if_field(table: &Table, key: &Key) -> Outcome<()> {
+/// Refuses a sort key that is probably meant as a field of a Redis hash, because `undb kv scan` prints both alike. A record that
+/// exists under that sort key stays accessible.
+pub async fn refuse_field_name(table: &Table, key: &Key) -> Outcome<()> {
     let name = Key::new(key.hash.clone(), "");
-    if !key.sort.is_empty() && kind(&table.tagged(), &name).await? == Some(HASH) {
-        output::note(format_args!(
-            "warning: `{}` is a Redis hash, and --sort-key names a separate record, not one of its fields; use \
-             `undb resp HGET` or `HSET` for a field",
+    if !key.sort.is_empty()
+        && kind(&table.tagged(), &name).await? == Some(HASH)
+        && kind(table, key).await?.is_none()
+    {
+        return Err(Failure::invalid(format!(
+            "WRONG_KIND: `{}` is a Redis hash, and --sort-key names a separate record, not one of its fields; use \
+             `undb resp HGET` or `HSET` for a field, or another key for records with sort keys; nothing was changed",
             io::shown(&name)
-        ));
+        )));
     }
     Ok(())
 }
