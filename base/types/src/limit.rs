@@ -6,7 +6,7 @@ pub const KEY_BYTES_MAX: usize = 65_534;
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Most mutations in one atomic batch.
 pub const BATCH_LEN_MAX: usize = 1000;
-/// Most mutations in the commit of a Redis transaction or script, from [`Feature::LargeBatches`](crate::Feature) on.
+/// Most mutations in the commit of a Redis transaction or script.
 pub const LARGE_BATCH_LEN_MAX: usize = 50_000;
 /// Most bytes of keys and values in one atomic batch that has more than one mutation.
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;

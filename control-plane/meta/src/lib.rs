@@ -37,6 +37,7 @@ pub mod cold;
 mod concerned;
 pub mod destruction;
 mod error;
+mod feature;
 pub mod gate;
 mod id_map;
 mod image;
@@ -61,6 +62,7 @@ mod tenant_limits;
 pub use apply::log_marks::is_later_mark;
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era, is_reshaping};
 pub use error::{ImageError, Reject};
+use feature::Feature;
 pub use id_map::IdMap;
 pub use image::{FORMAT_VERSION, ImageParts, join_parts};
 pub use index::Changed;
@@ -71,7 +73,6 @@ pub use roll_group::{ROLL_GROUPS_MAX, RollGroup, roll_group};
 pub use route_number::route_number;
 pub use state::{Applied, State, TABLE_RETENTION_MS};
 pub use tenant_limits::TenantUsage;
-pub use undb_types::Feature;
 
 /// Name of the store cluster and of the table that exist from the start.
 pub const DEFAULT_NAME: &str = "default";

@@ -4,11 +4,11 @@
 //! Zones are such groups. Besides, each store gets a number from 1 to 10 when it comes: the one that fewest have in its
 //! store cluster and zone. It is written down, so that no store changes its group when others come and go.
 
+use crate::Feature;
 use crate::State;
 use crate::destruction::is_superseded;
 use std::fmt;
 use undb_proto::v1::{self, StoreState};
-use undb_types::Feature;
 
 /// With ten, one wave is the 10 % that may be away by default.
 pub const ROLL_GROUPS_MAX: u32 = 10;

@@ -3,7 +3,7 @@
 use crate::world::run::Run;
 use serde_json::{Value, json};
 use undb_meta::plan::first_shards;
-use undb_meta::{DEFAULT_NAME, Feature, Reject, State};
+use undb_meta::{DEFAULT_NAME, Reject, State};
 use undb_proto::v1::{self, change_rights::Change, meta_command::Op, reshape_shard::Step};
 use undb_spec::{ByteSize, QuotaSpec, SYSTEM_TABLE, TenantResources};
 
@@ -239,7 +239,7 @@ fn a_lowered_limit_deletes_nothing_and_stops_neither_shrinking_nor_splits_nor_re
 fn below_its_level_a_limit_has_no_effect_as_in_older_builds() {
     let mut run = Run::new(1);
     put_tenant(&mut run, "shop", "shop-*", json!({"limits": {"tables": 1}, "defaultQuota": {"bytes": 20}}));
-    let (mut image, level) = (run.state.image(), Feature::TenantQuotas.level());
+    let (mut image, level) = (run.state.image(), 5);
     let cluster = image.cluster.get_or_insert_default();
     (cluster.level, cluster.level_coming) = (level - 1, level - 1);
     run.state = State::from_image(image).expect("a valid image");

@@ -43,7 +43,6 @@ pub(crate) struct Core {
     pub discovery: ArcSwap<Discovery>,
     pub tables_changed: Arc<Notify>,
     pub intercepts: Arc<Intercepts>,
-    pub level: crate::level::LevelGate,
     /// In the order of `options.sites`.
     pub sites: Arc<[crate::sites::OtherSite]>,
     pub change_calls: crate::changes::ChangeCalls,
@@ -195,7 +194,6 @@ impl Core {
             routers: Mutex::default(),
             breakers: Mutex::default(),
             intercepts: Arc::default(),
-            level: Default::default(),
             change_calls: Default::default(),
             attached_snapshots: Default::default(),
             tasks: Mutex::default(),

@@ -102,7 +102,6 @@ pub mod hash_tags;
 mod identity;
 mod intercept;
 mod invoke;
-mod level;
 mod link_state;
 mod lock;
 #[doc(hidden)] // For proxies.

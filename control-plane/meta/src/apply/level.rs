@@ -17,10 +17,11 @@
 //! | Control, router or access | Metadata refuses it, and it logs the reason. Control gets no lease, and a router serves the routes that it already had. |
 
 use super::{Done, unchanged};
+use crate::Feature;
 use crate::{Reject, State};
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, ErrorCode, StoreState};
-use undb_types::{Feature, MIN_SERVING_LEVEL};
+use undb_types::MIN_SERVING_LEVEL;
 
 impl State {
     /// Returns true if this build may serve the cluster. Otherwise it only raises the level.
@@ -29,16 +30,22 @@ impl State {
     }
 
     /// True when every process can read what the feature writes, now and for ever.
-    pub fn allows(&self, feature: Feature) -> bool {
+    pub(crate) fn allows(&self, feature: Feature) -> bool {
         self.cluster.level >= feature.level()
     }
 
     /// The same as a refusal with the next step. `what` was asked for: "a split".
-    pub fn require(&self, feature: Feature, what: &str) -> Result<(), Reject> {
-        match self.allows(feature) {
-            true => Ok(()),
-            false => Err(Reject::new(ErrorCode::NotSupported, feature.refusal(what, self.cluster.level))),
+    pub(crate) fn require(&self, feature: Feature, what: &str) -> Result<(), Reject> {
+        if self.allows(feature) {
+            return Ok(());
         }
+        let message = format!(
+            "{what} needs cluster level {}, but this cluster is at level {}; upgrade the \
+             processes that `undb status` lists as holding it back",
+            feature.level(),
+            self.cluster.level
+        );
+        Err(Reject::new(ErrorCode::NotSupported, message))
     }
 
     /// Refuses a process whose build is too old for this cluster. `who`: "this store".

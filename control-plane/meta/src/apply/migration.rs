@@ -9,12 +9,12 @@
 
 use super::table::{not_found, table_result};
 use super::{Done, unchanged};
+use crate::Feature;
 use crate::migration::{class_now, has_engine, is_same_place, is_under_way, place_of};
 use crate::state::shard_of;
 use crate::{Reject, State};
 use undb_proto::v1::step_migration::Step;
 use undb_proto::v1::{self, ErrorCode, MigrationState};
-use undb_types::Feature;
 
 /// Of a table's migrations so many are remembered. A TableMigration that is known moves nothing a second time.
 const REMEMBERED_MAX: usize = 8;

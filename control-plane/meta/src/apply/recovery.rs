@@ -3,11 +3,12 @@
 use super::shard::{check_cover, check_record, check_replica_ids};
 use super::table::table_result;
 use super::{Done, keys_of, unchanged};
+use crate::Feature;
 use crate::state::{epoch_of, shard_of};
 use crate::{Reject, State};
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, ErrorCode, TableState};
-use undb_types::{Feature, KeyRange};
+use undb_types::KeyRange;
 
 /// The shards that were lost may come back, and nobody knows their numbers. What replaces them must be the later word on
 /// its keys, and must not give a version of a record again.

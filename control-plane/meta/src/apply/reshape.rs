@@ -9,12 +9,13 @@
 use super::Done;
 use super::recovery::{hole, rest_of_holes};
 use super::shard::{check_record, check_replica_ids};
+use crate::Feature;
 use crate::state::{epoch_of, range_of, shard_of};
 use crate::{Reject, State};
 use bytes::Bytes;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, ErrorCode, Role, TableState};
-use undb_types::{Feature, KEY_BYTES_MAX, KeyRange};
+use undb_types::{KEY_BYTES_MAX, KeyRange};
 
 /// Records to write, and shards that end.
 type Outcome = Result<(Vec<v1::ShardRecord>, Vec<u64>), Reject>;
