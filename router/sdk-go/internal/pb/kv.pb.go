@@ -683,7 +683,7 @@ type Header struct {
 	// increments of its key. Older builds ignore this.
 	OmitsVersions bool `protobuf:"varint,134,opt,name=omits_versions,json=omitsVersions,proto3" json:"omits_versions,omitempty"`
 	// False for an application, from which stores hide and protect the internal records of Redis values. True for a proxy or a tool
-	// that handles those records itself. Clients before level 5 leave it unset.
+	// that handles those records itself. Unset means true.
 	RawRecords    *bool `protobuf:"varint,140,opt,name=raw_records,json=rawRecords,proto3,oneof" json:"raw_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4968,11 +4968,14 @@ func (x *RecentChanges) GetKeys() [][]byte {
 
 // One attempt to pin at most 16,384 shards at one moment.
 type OpenSnapshot struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shards        []*SnapshotShard       `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // The number of attempts that have failed before. Later attempts may delay writers for longer.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Shards  []*SnapshotShard       `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // The number of attempts that have failed before. Later attempts may delay writers for longer.
+	// The CRC-32C of each table's name, if the client wants them back. With them, a client that has only the snapshot's id can tell a
+	// table that was replaced from one that the snapshot never had.
+	TableChecksums []uint32 `protobuf:"fixed32,20,rep,packed,name=table_checksums,json=tableChecksums,proto3" json:"table_checksums,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *OpenSnapshot) Reset() {
@@ -5017,6 +5020,13 @@ func (x *OpenSnapshot) GetAttempt() uint32 {
 		return x.Attempt
 	}
 	return 0
+}
+
+func (x *OpenSnapshot) GetTableChecksums() []uint32 {
+	if x != nil {
+		return x.TableChecksums
+	}
+	return nil
 }
 
 type SnapshotShard struct {
@@ -5143,12 +5153,13 @@ type SnapshotResponse struct {
 	Shards []*SnapshotShard `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // The only store id of each shard is that of the store which has its view.
 	Stores []*StoreLocation `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
 	// The next three answer a step.
-	Refusals      []*ShardRefusal  `protobuf:"bytes,7,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	Locks         []*HeldLock      `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`
-	Committed     []*CommittedPart `protobuf:"bytes,9,rep,name=committed,proto3" json:"committed,omitempty"`
-	RecentChanges []*RecentChanges `protobuf:"bytes,10,rep,name=recent_changes,json=recentChanges,proto3" json:"recent_changes,omitempty"` // One for each shard of a RecentChangesRequest, in its order.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Refusals       []*ShardRefusal  `protobuf:"bytes,7,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Locks          []*HeldLock      `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`
+	Committed      []*CommittedPart `protobuf:"bytes,9,rep,name=committed,proto3" json:"committed,omitempty"`
+	RecentChanges  []*RecentChanges `protobuf:"bytes,10,rep,name=recent_changes,json=recentChanges,proto3" json:"recent_changes,omitempty"`             // One for each shard of a RecentChangesRequest, in its order.
+	TableChecksums []uint32         `protobuf:"fixed32,20,rep,packed,name=table_checksums,json=tableChecksums,proto3" json:"table_checksums,omitempty"` // As in OpenSnapshot. They accompany `shards`.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SnapshotResponse) Reset() {
@@ -5247,6 +5258,13 @@ func (x *SnapshotResponse) GetCommitted() []*CommittedPart {
 func (x *SnapshotResponse) GetRecentChanges() []*RecentChanges {
 	if x != nil {
 		return x.RecentChanges
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetTableChecksums() []uint32 {
+	if x != nil {
+		return x.TableChecksums
 	}
 	return nil
 }
@@ -6089,10 +6107,11 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x04mark\x18\x01 \x01(\x06R\x04mark\x12\x1f\n" +
 	"\vis_complete\x18\x02 \x01(\bR\n" +
 	"isComplete\x12\x12\n" +
-	"\x04keys\x18\x03 \x03(\fR\x04keys\"X\n" +
+	"\x04keys\x18\x03 \x03(\fR\x04keys\"\x81\x01\n" +
 	"\fOpenSnapshot\x12.\n" +
 	"\x06shards\x18\x01 \x03(\v2\x16.undb.v1.SnapshotShardR\x06shards\x12\x18\n" +
-	"\aattempt\x18\x02 \x01(\rR\aattempt\"\x81\x01\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12'\n" +
+	"\x0ftable_checksums\x18\x14 \x03(\aR\x0etableChecksums\"\x81\x01\n" +
 	"\rSnapshotShard\x12/\n" +
 	"\aaddress\x18\x01 \x01(\v2\x15.undb.v1.ShardAddressR\aaddress\x12'\n" +
 	"\x05range\x18\x02 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x16\n" +
@@ -6100,7 +6119,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"SnapshotId\x12\x19\n" +
 	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\"\xd3\x03\n" +
+	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\"\xfc\x03\n" +
 	"\x10SnapshotResponse\x12(\n" +
 	"\afailure\x18\x01 \x01(\v2\x0e.undb.v1.ErrorR\afailure\x12&\n" +
 	"\x0ffailed_table_id\x18\x02 \x01(\x04R\rfailedTableId\x12#\n" +
@@ -6112,7 +6131,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05locks\x18\b \x03(\v2\x11.undb.v1.HeldLockR\x05locks\x124\n" +
 	"\tcommitted\x18\t \x03(\v2\x16.undb.v1.CommittedPartR\tcommitted\x12=\n" +
 	"\x0erecent_changes\x18\n" +
-	" \x03(\v2\x16.undb.v1.RecentChangesR\rrecentChanges\"D\n" +
+	" \x03(\v2\x16.undb.v1.RecentChangesR\rrecentChanges\x12'\n" +
+	"\x0ftable_checksums\x18\x14 \x03(\aR\x0etableChecksums\"D\n" +
 	"\rStoreLocation\x12\x19\n" +
 	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xda\x02\n" +

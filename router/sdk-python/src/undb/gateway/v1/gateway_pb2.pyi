@@ -87,7 +87,7 @@ class Expiry(_message.Message):
     def __init__(self, ttl_ms: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., never: _Optional[bool] = ..., keep: _Optional[bool] = ...) -> None: ...
 
 class Span(_message.Message):
-    __slots__ = ("prefix", "between", "within", "sort_between")
+    __slots__ = ("prefix", "between", "within", "sort_between", "all")
     class Between(_message.Message):
         __slots__ = ("start", "end")
         START_FIELD_NUMBER: _ClassVar[int]
@@ -115,11 +115,13 @@ class Span(_message.Message):
     BETWEEN_FIELD_NUMBER: _ClassVar[int]
     WITHIN_FIELD_NUMBER: _ClassVar[int]
     SORT_BETWEEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     between: Span.Between
     within: Span.Within
     sort_between: Span.SortBetween
-    def __init__(self, prefix: _Optional[bytes] = ..., between: _Optional[_Union[Span.Between, _Mapping]] = ..., within: _Optional[_Union[Span.Within, _Mapping]] = ..., sort_between: _Optional[_Union[Span.SortBetween, _Mapping]] = ...) -> None: ...
+    all: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., between: _Optional[_Union[Span.Between, _Mapping]] = ..., within: _Optional[_Union[Span.Within, _Mapping]] = ..., sort_between: _Optional[_Union[Span.SortBetween, _Mapping]] = ..., all: _Optional[bool] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "kind", "message", "retry_after_ms", "next_key")
