@@ -3944,9 +3944,6 @@ pub struct ReplicaReport {
     /// The checksums of all other replicas agree against its own.
     #[prost(bool, tag = "102")]
     pub is_outvoted: bool,
-    /// Its `fault` is that it was stopped for that reason.
-    #[prost(bool, tag = "103")]
-    pub is_set_aside: bool,
     /// Only from a leader: its last comparison found a difference.
     #[prost(bool, tag = "104")]
     pub has_differing_checksums: bool,
@@ -4138,6 +4135,9 @@ pub struct StoreStats {
     /// now; absent if the store keeps none, and from an older store
     #[prost(message, optional, tag = "250")]
     pub snapshots: ::core::option::Option<PinnedSnapshots>,
+    /// It encrypts its files; false from an older store.
+    #[prost(bool, tag = "260")]
+    pub is_encrypted: bool,
 }
 /// The snapshots that a store keeps for readers, of any tables.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9851,6 +9851,9 @@ pub struct TableRecord {
     /// Unless it is 0, the shards use stamps above it as versions, because another table has had this name. Level 5.
     #[prost(uint64, tag = "70")]
     pub version_floor: u64,
+    /// Orders the routes of tables that have had the same name. It is allocated like an ID, and 0 stands for `table_id`. Level 6.
+    #[prost(uint64, tag = "90")]
+    pub route_number: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
@@ -12239,23 +12242,6 @@ pub struct LocateKeyResponse {
     pub is_purged: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckReplicaStopRequest {
-    #[prost(string, tag = "1")]
-    pub cluster_id: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub store_id: u64,
-    #[prost(uint64, tag = "3")]
-    pub shard_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CheckReplicaStopResponse {
-    #[prost(message, optional, tag = "1")]
-    pub error: ::core::option::Option<Error>,
-    /// With NOT_LEADER.
-    #[prost(string, tag = "2")]
-    pub owner_address: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterStoreRequest {
     /// empty on the first start: taken from the answer
     #[prost(string, tag = "1")]
@@ -12286,6 +12272,9 @@ pub struct RegisterStoreRequest {
     /// Its directory is older than what cluster control has seen of this store.
     #[prost(bool, tag = "23")]
     pub is_rolled_back: bool,
+    /// It has no encryption key. An older store never says so.
+    #[prost(bool, tag = "24")]
+    pub lacks_encryption: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterStoreResponse {
@@ -12718,31 +12707,6 @@ pub mod control_client {
                 .insert(GrpcMethod::new("undb.v1.Control", "ReportIntercepted"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks the availability gate whether a store may stop one replica. An error says why it may not.
-        pub async fn check_replica_stop(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CheckReplicaStopRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckReplicaStopResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/undb.v1.Control/CheckReplicaStop",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("undb.v1.Control", "CheckReplicaStop"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Finds the shard that has a key now, for a store that must finish a transaction there. A deleted table is found too.
         pub async fn locate_key(
             &mut self,
@@ -12859,14 +12823,6 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::InterceptedReport>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
-        /// Asks the availability gate whether a store may stop one replica. An error says why it may not.
-        async fn check_replica_stop(
-            &self,
-            request: tonic::Request<super::CheckReplicaStopRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckReplicaStopResponse>,
-            tonic::Status,
-        >;
         /// Finds the shard that has a key now, for a store that must finish a transaction there. A deleted table is found too.
         async fn locate_key(
             &self,
@@ -13229,51 +13185,6 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
-                "/undb.v1.Control/CheckReplicaStop" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckReplicaStopSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CheckReplicaStopRequest>
-                    for CheckReplicaStopSvc<T> {
-                        type Response = super::CheckReplicaStopResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckReplicaStopRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::check_replica_stop(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckReplicaStopSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/undb.v1.Control/LocateKey" => {
                     #[allow(non_camel_case_types)]
                     struct LocateKeySvc<T: Control>(pub Arc<T>);
@@ -13444,6 +13355,10 @@ pub struct ApplyRequest {
     /// Only for a Table. An existing table stays as it is, and the result is `unchanged`. Older builds ignore this field.
     #[prost(bool, tag = "31")]
     pub create_only: bool,
+    /// Unless it is empty, the apply fails with CONFLICT if the object is not this one: what Get returned, without its status,
+    /// or `null` for an object that does not exist.
+    #[prost(string, tag = "40")]
+    pub expected_json: ::prost::alloc::string::String,
 }
 /// Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
 /// `undb.io/restoring`. Older builds ignore this message and apply the whole object.
@@ -13471,10 +13386,13 @@ pub struct ApplyResponse {
     pub result: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `expected_json` was checked. Version 0.1.2 ignores that field.
+    #[prost(bool, tag = "40")]
+    pub was_compared: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetObjectsRequest {
-    /// tables | stores | shards | storeclusters | leases | migrations | tenants | accesspolicies | users | plans | links
+    /// tables | deletedtables | stores | shards | storeclusters | leases | migrations | tenants | accesspolicies | users | plans | links
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// empty: all
