@@ -180,7 +180,10 @@ type ApplyRequest struct {
 	DryRun     bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	Restore    *RestoreMark           `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
 	// Only for a Table. An existing table stays as it is, and the result is `unchanged`. Older builds ignore this field.
-	CreateOnly    bool `protobuf:"varint,31,opt,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
+	CreateOnly bool `protobuf:"varint,31,opt,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
+	// Unless it is empty, the apply fails with CONFLICT if the object is not this one: what Get returned, without its status,
+	// or `null` for an object that does not exist.
+	ExpectedJson  string `protobuf:"bytes,40,opt,name=expected_json,json=expectedJson,proto3" json:"expected_json,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -241,6 +244,13 @@ func (x *ApplyRequest) GetCreateOnly() bool {
 		return x.CreateOnly
 	}
 	return false
+}
+
+func (x *ApplyRequest) GetExpectedJson() string {
+	if x != nil {
+		return x.ExpectedJson
+	}
+	return ""
 }
 
 // Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
@@ -318,6 +328,7 @@ type ApplyResponse struct {
 	Error         *Error                 `protobuf:"bytes,1,opt,name=error,proto3,oneof" json:"error,omitempty"`
 	Result        string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // created | configured | unchanged
 	Warnings      []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	WasCompared   bool                   `protobuf:"varint,40,opt,name=was_compared,json=wasCompared,proto3" json:"was_compared,omitempty"` // `expected_json` was checked. Version 0.1.2 ignores that field.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,9 +384,16 @@ func (x *ApplyResponse) GetWarnings() []string {
 	return nil
 }
 
+func (x *ApplyResponse) GetWasCompared() bool {
+	if x != nil {
+		return x.WasCompared
+	}
+	return false
+}
+
 type GetObjectsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`                                    // tables | stores | shards | storeclusters | leases | migrations | tenants | accesspolicies | users | plans | links
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`                                    // tables | deletedtables | stores | shards | storeclusters | leases | migrations | tenants | accesspolicies | users | plans | links
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                    // empty: all
 	Table         string                 `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`                                  // for shards and migrations
 	BackupPlace   string                 `protobuf:"bytes,190,opt,name=backup_place,json=backupPlace,proto3" json:"backup_place,omitempty"` // for the audit log: a backup of these tables to this place begins
@@ -641,23 +659,25 @@ const file_undb_v1_access_proto_rawDesc = "" +
 	"ttlSeconds\x12\x16\n" +
 	"\x06ticket\x18d \x01(\fR\x06ticket\x12-\n" +
 	"\x06groups\x18x \x01(\v2\x15.undb.v1.RouterGroupsR\x06groupsB\b\n" +
-	"\x06_error\"\x99\x01\n" +
+	"\x06_error\"\xbe\x01\n" +
 	"\fApplyRequest\x12\x1f\n" +
 	"\vobject_json\x18\x01 \x01(\tR\n" +
 	"objectJson\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12.\n" +
 	"\arestore\x18\x1e \x01(\v2\x14.undb.v1.RestoreMarkR\arestore\x12\x1f\n" +
 	"\vcreate_only\x18\x1f \x01(\bR\n" +
-	"createOnly\"p\n" +
+	"createOnly\x12#\n" +
+	"\rexpected_json\x18( \x01(\tR\fexpectedJson\"p\n" +
 	"\vRestoreMark\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x18\n" +
 	"\aresumes\x18\x03 \x01(\bR\aresumes\x12\x16\n" +
-	"\x06source\x18\x04 \x01(\tR\x06source\"x\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\"\x9b\x01\n" +
 	"\rApplyResponse\x12)\n" +
 	"\x05error\x18\x01 \x01(\v2\x0e.undb.v1.ErrorH\x00R\x05error\x88\x01\x01\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarningsB\b\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12!\n" +
+	"\fwas_compared\x18( \x01(\bR\vwasComparedB\b\n" +
 	"\x06_error\"u\n" +
 	"\x11GetObjectsRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
