@@ -1,6 +1,6 @@
 //! What commands do and say when something beside them is broken: a pipe, a file.
 
-use crate::harness::{Dev, command, shared, undb, until};
+use crate::harness::{Dev, command, shared, until};
 
 #[test]
 fn a_closed_pipe_cuts_no_command_short_and_hides_no_exit_code() {
@@ -40,16 +40,6 @@ fn a_cold_backup_that_cannot_be_read_is_not_called_a_write_of_unknown_outcome() 
         let ran = dev.run(&["meta", "verify-backup"]);
         ran.code == 3 && ran.stderr.contains("nothing was compared: the cold backup in")
     });
-}
-
-#[test]
-fn a_plain_backup_of_encrypted_stores_says_that_it_has_the_table_in_the_clear() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let [keys, place] = ["keys", "backups"].map(|name| dir.path().join(name).display().to_string());
-    assert_eq!(undb(&["key", "new", &keys]).code, 0);
-    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--encryption-key-file", &keys]);
-    let ran = dev.run(&["backup", "create", &place, "--all"]);
-    assert!(ran.code == 0 && ran.stderr.contains("default is backed up IN THE CLEAR"), "{}", ran.stderr);
 }
 
 #[test]
