@@ -412,7 +412,7 @@ pub struct KvRequests {
 pub struct KvResponses {
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<KvResponse>,
-    /// Names the moment at which the store sent this message, for MARKED reads. Older builds send 0.
+    /// Names the moment at which the store sent this message, for MARKED reads.
     #[prost(fixed64, tag = "2")]
     pub mark: u64,
 }
@@ -459,7 +459,7 @@ pub struct Header {
     #[prost(uint64, tag = "130")]
     pub restore_fence: u64,
     /// Keeps the requests to a linked table in causal order. A write gets a version from this time or later, and every response
-    /// has a `clock`. It is ignored for a user, and by older builds.
+    /// has a `clock`. It is ignored for a user.
     #[prost(uint64, optional, tag = "131")]
     pub after_ms: ::core::option::Option<u64>,
     /// The turn that the sender of this write holds, or 0. The write waits for no turn. It is an ordinary write if the turn has ended.
@@ -469,7 +469,7 @@ pub struct Header {
     #[prost(bool, tag = "133")]
     pub ends_turn: bool,
     /// The results of this write have the version 0. A single unconditional increment may then share its log entry with other such
-    /// increments of its key. Older builds ignore this.
+    /// increments of its key.
     #[prost(bool, tag = "134")]
     pub omits_versions: bool,
     /// False for an application, from which stores hide and protect the internal records of Redis values. True for a proxy or a tool
@@ -499,31 +499,24 @@ pub mod kv_request {
         Scan(super::ScanRequest),
         #[prost(message, tag = "5")]
         Write(super::WriteRequest),
-        /// older builds answer NOT_SUPPORTED
         #[prost(message, tag = "170")]
         Query(super::QueryRequest),
-        /// Older builds answer NOT_SUPPORTED.
         #[prost(message, tag = "171")]
         ChangeBounds(super::ChangeBoundsRequest),
-        /// Before level 4, the answer is NOT_SUPPORTED.
         #[prost(message, tag = "172")]
         SiteWrites(super::SiteWritesRequest),
-        /// Older builds answer NOT_SUPPORTED.
         #[prost(message, tag = "173")]
         Turn(super::TurnRequest),
-        /// The same as `write`. A write with `unless_kinds` is sent here, so that an older build refuses it instead of ignoring the guard.
+        /// The same as `write`. The SDKs of version 0.1.2 send a write with `unless_kinds` here.
         #[prost(message, tag = "174")]
         GuardedWrite(super::WriteRequest),
-        /// Before level 4, the answer is NOT_SUPPORTED.
         #[prost(message, tag = "175")]
         Commit(super::CommitRequest),
-        /// Older builds answer NOT_SUPPORTED.
         #[prost(message, tag = "176")]
         Validate(super::ValidateRequest),
         /// Between stores. It needs a token of the cluster.
         #[prost(message, tag = "177")]
         Step(super::StepRequest),
-        /// Older builds answer NOT_SUPPORTED.
         #[prost(message, tag = "178")]
         Snapshot(super::SnapshotRequest),
     }
@@ -630,7 +623,7 @@ pub struct BatchedGet {
 pub struct GetResponse {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<MaybeRecord>,
-    /// In the order of the keys, and without `start`. Older builds send none.
+    /// In the order of the keys, and without `start`.
     #[prost(message, repeated, tag = "2")]
     pub checks: ::prost::alloc::vec::Vec<Check>,
     /// If there are any, each record answers the get of a batch that has this id. The other gets of that batch are answered one by one.
@@ -685,7 +678,7 @@ pub struct ScanRequest {
     /// For the consistencies MARKED and PINNED.
     #[prost(fixed64, tag = "9")]
     pub moment: u64,
-    /// The `filter` of the Check. It is ignored below level 5, and does not affect the records.
+    /// The `filter` of the Check. It does not affect the records.
     #[prost(message, optional, tag = "10")]
     pub check_filter: ::core::option::Option<KeyPrefixes>,
     #[prost(uint32, tag = "90")]
@@ -707,7 +700,7 @@ pub struct ScanResponse {
     /// Go on here (forward: inclusive start; reverse: exclusive end). Empty: the range is exhausted.
     #[prost(bytes = "bytes", tag = "2")]
     pub next: ::prost::bytes::Bytes,
-    /// It covers the keys that this page has passed. Older builds send none.
+    /// It covers the keys that this page has passed.
     #[prost(message, optional, tag = "3")]
     pub check: ::core::option::Option<Check>,
 }
@@ -725,17 +718,17 @@ pub struct ChangeBoundsRequest {
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// Closes a consistent cut at this stamp, unless it is 0. The leader commits an entry with a higher stamp, and waits until no lock
-    /// has a lower receipt. It answers SERVER_BUSY if that takes too long. It needs a token of the cluster, and level 4.
+    /// has a lower receipt. It answers SERVER_BUSY if that takes too long. It needs a token of the cluster.
     #[prost(uint64, tag = "5")]
     pub close_cut: u64,
     /// Starts or renews the lease with this id, unless it is 0. While a shard has a lease, it records its changes even if its table
-    /// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`. Below level 4 it is ignored.
+    /// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`.
     #[prost(uint64, tag = "6")]
     pub backup_lease: u64,
     /// Ends that lease instead.
     #[prost(bool, tag = "7")]
     pub ends_backup_lease: bool,
-    /// `close_cut` only waits for the locks, and commits no entry. Builds below level 5 ignore it.
+    /// `close_cut` only waits for the locks, and commits no entry.
     #[prost(bool, tag = "8")]
     pub keeps_clock: bool,
     #[prost(bool, tag = "9")]
@@ -765,21 +758,20 @@ pub struct ChangeBounds {
     /// The encoded undb_types::LinkMarks, if they were wanted. They are empty for a user.
     #[prost(bytes = "bytes", tag = "8")]
     pub marks: ::prost::bytes::Bytes,
-    /// For each key, the version of its record or tombstone, or 0. Builds below level 4 send none.
+    /// For each key, the version of its record or tombstone, or 0.
     #[prost(uint64, repeated, tag = "9")]
     pub versions: ::prost::alloc::vec::Vec<u64>,
     /// The highest version of any tombstone that has been removed.
     #[prost(uint64, tag = "10")]
     pub discarded: u64,
     /// Repeats `close_cut`. Every change that has, or will have, a lower commit stamp has a position of at most `clock`.
-    /// Builds below level 4 send 0.
     #[prost(uint64, tag = "11")]
     pub closed_cut: u64,
     /// The shard records its changes only for a backup. `is_tracked` is then false.
     #[prost(bool, tag = "12")]
     pub is_leased: bool,
     /// If it was wanted: a number that changes with every group that a link writes in several commands. It is unset while the shard
-    /// may hold a part of a transaction, and in builds below level 5.
+    /// may hold a part of a transaction.
     #[prost(fixed64, optional, tag = "13")]
     pub settled_state: ::core::option::Option<u64>,
 }
@@ -1006,10 +998,10 @@ pub struct Mutation {
     #[prost(bool, tag = "10")]
     pub is_local: bool,
     /// Bit k stands for the record kind k, from 1 to 15. If the live record has such a kind, the write fails with WRONG_KIND before any
-    /// condition is evaluated. It needs level 4, and `guarded_write`.
+    /// condition is evaluated.
     #[prost(uint32, tag = "12")]
     pub unless_kinds: u32,
-    /// It stands for several commands, so change streams say that it skips states. Below level 5 it is ignored.
+    /// It stands for several commands, so change streams say that it skips states.
     #[prost(bool, tag = "13")]
     pub is_merged: bool,
     #[prost(oneof = "mutation::Op", tags = "4, 5, 6, 7, 8, 9, 11")]
@@ -1051,7 +1043,7 @@ pub struct Replicate {
     /// Set instead of the fence by a client that brings its own write from a secondary site to the primary of this term.
     #[prost(uint64, tag = "20")]
     pub forwarded_term: u64,
-    /// An encoded undb_types::MarkUpdate in place of the other fields. It must be the last mutation, and needs level 4.
+    /// An encoded undb_types::MarkUpdate in place of the other fields. It must be the last mutation.
     #[prost(bytes = "bytes", tag = "4")]
     pub mark: ::prost::bytes::Bytes,
 }
@@ -1198,7 +1190,7 @@ pub struct WriteResponse {
     pub failed: u32,
     #[prost(message, repeated, tag = "3")]
     pub results: ::prost::alloc::vec::Vec<MutationResult>,
-    /// In an active-active table from level 4 on: a position of the change stream that covers all that this write saw and changed.
+    /// In an active-active table: a position of the change stream that covers all that this write saw and changed.
     #[prost(uint64, tag = "20")]
     pub position: u64,
 }
@@ -1240,7 +1232,7 @@ pub struct Check {
     pub shard_id: u64,
     #[prost(uint64, tag = "7")]
     pub index: u64,
-    /// If it has prefixes, only these keys of the range count. It needs level 5.
+    /// If it has prefixes, only these keys of the range count.
     #[prost(message, optional, tag = "8")]
     pub filter: ::core::option::Option<KeyPrefixes>,
 }
@@ -1304,7 +1296,7 @@ pub struct ValidateResponse {
     /// With CHANGED, the index of a check that does not hold.
     #[prost(uint32, tag = "2")]
     pub changed: u32,
-    /// With READ. A mark is never 0. Older stores return none.
+    /// With READ. A mark is never 0.
     #[prost(fixed32, repeated, tag = "3")]
     pub marks: ::prost::alloc::vec::Vec<u32>,
 }
@@ -1504,7 +1496,7 @@ pub struct StepRequest {
 }
 /// Nested message and enum types in `StepRequest`.
 pub mod step_request {
-    /// How a transaction pays its rate quotas. PAY and REFUND have no command, so older stores refuse them with INVALID_ARGUMENT.
+    /// How a transaction pays its rate quotas. PAY and REFUND have no command.
     #[derive(
         Clone,
         Copy,
@@ -1813,13 +1805,13 @@ pub struct CommittedPart {
 #[repr(i32)]
 pub enum Consistency {
     Linearizable = 0,
-    /// Any replica answers these, or names the leader. Older builds answer NOT_SUPPORTED.
+    /// Any replica answers these, or names the leader.
     ///
     /// with every write that was acknowledged `staleness_ms` before the read came
     BoundedStale = 1,
     /// with what it has
     Any = 2,
-    /// Snapshot reads (docs/internals/snapshots.md). Older builds answer NOT_SUPPORTED, because they do not know these values.
+    /// Snapshot reads (docs/internals/snapshots.md).
     ///
     /// Like LINEARIZABLE, but fails with SNAPSHOT_EXPIRED if its keys have changed since the mark in `moment`.
     Marked = 3,
@@ -2616,7 +2608,7 @@ pub struct ChangeEvent {
     /// report it as coalesced.
     #[prost(bool, tag = "5")]
     pub skips_states: bool,
-    /// In a linked table from level 5 on, this is set if the last write of the key has changed no other value. It is the position of the
+    /// In a linked table, this is set if the last write of the key has changed no other value. It is the position of the
     /// last write of the key that may have done so, or 1 if there was none.
     #[prost(uint64, tag = "6")]
     pub joint_position: u64,
@@ -3816,7 +3808,7 @@ pub struct ListReplicasRequest {
     /// only its replica; 0: all
     #[prost(uint64, tag = "2")]
     pub shard_id: u64,
-    /// Of the availability gate. Older builds answer with all replicas, and without a word of the store.
+    /// Of the availability gate.
     ///
     /// only their replicas, which may be none
     #[prost(message, optional, tag = "70")]
@@ -3831,7 +3823,7 @@ pub struct ListReplicasResponse {
     pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
-    /// only this one was looked for; 0: all, which is what older builds answer
+    /// only this one was looked for; 0: all
     #[prost(uint64, tag = "3")]
     pub shard_id: u64,
     #[prost(message, optional, tag = "70")]
@@ -6328,7 +6320,7 @@ pub struct HealthProblem {
     #[prost(string, tag = "5")]
     pub managed_role: ::prost::alloc::string::String,
 }
-/// Marks an entry of metadata's audit log that cluster control wrote about the cluster. Written from level 4 on.
+/// Marks an entry of metadata's audit log that cluster control wrote about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterEvent {
     #[prost(enumeration = "ClusterEventKind", tag = "1")]
@@ -7651,14 +7643,14 @@ pub struct PullResponse {
     /// Of that cursor.
     #[prost(uint64, tag = "4")]
     pub watermark_ms: u64,
-    /// True if the records up to here contain no partial write of any shard. Builds below level 4 leave it unset.
+    /// True if the records up to here contain no partial write of any shard.
     #[prost(bool, optional, tag = "5")]
     pub boundary: ::core::option::Option<bool>,
     /// States before this position may have been skipped.
     #[prost(uint64, tag = "6")]
     pub scanned_to: u64,
     /// At a boundary: the records up to here contain all or nothing of each transaction with a lower version. It has its highest value
-    /// if that holds for every transaction. Builds below level 5 leave it unset.
+    /// if that holds for every transaction.
     #[prost(fixed64, optional, tag = "7")]
     pub open_from: ::core::option::Option<u64>,
 }
@@ -7755,7 +7747,7 @@ pub struct LinkRecord {
     /// A forced failover was refused in this term, and is not tried again.
     #[prost(uint64, tag = "31")]
     pub refused_term: u64,
-    /// The next two number the forced recoveries at primary sites, by their times where the clocks allow it. They need level 5.
+    /// The next two number the forced recoveries at primary sites, by their times where the clocks allow it.
     ///
     /// The last one at this site since it has joined.
     #[prost(uint64, tag = "32")]
@@ -7804,13 +7796,13 @@ pub mod change_link_request {
         Hear(super::LinkRecord),
         #[prost(message, tag = "10")]
         Open(super::OpenLink),
-        /// A shard is about to be recovered by force. It needs level 4.
+        /// A shard is about to be recovered by force.
         #[prost(uint64, tag = "30")]
         RecoveredMs(u64),
-        /// Ends NEEDS_REPAIR at an active site whose writes can be merged. It needs level 4.
+        /// Ends NEEDS_REPAIR at an active site whose writes can be merged.
         #[prost(message, tag = "31")]
         Rejoin(super::LinkRecord),
-        /// Records a refused failover, or with 0 allows another attempt. It needs level 4.
+        /// Records a refused failover, or with 0 allows another attempt.
         #[prost(uint64, tag = "32")]
         RefusedTerm(u64),
     }
@@ -7824,7 +7816,7 @@ pub struct OpenLink {
     pub is_forced: bool,
     #[prost(uint64, tag = "3")]
     pub watermark_ms: u64,
-    /// A forced failover of an active link starts a data term too. It needs level 4.
+    /// A forced failover of an active link starts a data term too.
     #[prost(bool, tag = "4")]
     pub starts_data_term: bool,
 }
@@ -7840,7 +7832,7 @@ pub struct ChangeLinkResponse {
     #[prost(uint64, tag = "4")]
     pub revision: u64,
 }
-/// How far this site has read another. Below level 4, link processes keep it in a system table.
+/// How far this site has read another. A cluster that was below level 4 can still have it in a system table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkBookmark {
     /// Of this site.
@@ -7974,7 +7966,7 @@ pub struct ExchangeLinksRequest {
     /// If it is set, only this table is listed.
     #[prost(string, tag = "5")]
     pub table: ::prost::alloc::string::String,
-    /// The highest cluster level that the link process supports. It is 0 before level 5.
+    /// The highest cluster level that the link process supports.
     #[prost(uint32, tag = "6")]
     pub level: u32,
 }
@@ -8789,7 +8781,7 @@ pub struct ResolveResponse {
     /// it serves its last good routes
     #[prost(bool, tag = "150")]
     pub metadata_away: bool,
-    /// its own, to one who names no table; empty from older builds
+    /// its own, to one who names no table
     #[prost(string, tag = "215")]
     pub router_group: ::prost::alloc::string::String,
 }
@@ -8804,7 +8796,7 @@ pub struct SubscribeRequest {
     /// a proxy follows the router groups, and has this revision
     #[prost(uint64, optional, tag = "120")]
     pub groups_known: ::core::option::Option<u64>,
-    /// The highest cluster level that the build supports. It is 0 before level 5.
+    /// The highest cluster level that the build supports.
     #[prost(uint32, tag = "121")]
     pub level: u32,
 }
@@ -10250,7 +10242,7 @@ pub struct AdoptOptions {
     #[prost(message, optional, tag = "1")]
     pub table: ::core::option::Option<TableRecord>,
 }
-/// Adds a table that only stores know, with its existing shards. Holes get their IDs here. Written from level 5 on.
+/// Adds a table that only stores know, with its existing shards. Holes get their IDs here.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdoptTable {
     #[prost(message, optional, tag = "1")]
@@ -13352,7 +13344,7 @@ pub struct ApplyRequest {
     pub dry_run: bool,
     #[prost(message, optional, tag = "30")]
     pub restore: ::core::option::Option<RestoreMark>,
-    /// Only for a Table. An existing table stays as it is, and the result is `unchanged`. Older builds ignore this field.
+    /// Only for a Table. An existing table stays as it is, and the result is `unchanged`.
     #[prost(bool, tag = "31")]
     pub create_only: bool,
     /// Unless it is empty, the apply fails with CONFLICT if the object is not this one: what Get returned, without its status,
@@ -13361,7 +13353,7 @@ pub struct ApplyRequest {
     pub expected_json: ::prost::alloc::string::String,
 }
 /// Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
-/// `undb.io/restoring`. Older builds ignore this message and apply the whole object.
+/// `undb.io/restoring`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreMark {
     /// 0 creates the table, and leaves an existing table unchanged.

@@ -179,7 +179,7 @@ type ApplyRequest struct {
 	ObjectJson string                 `protobuf:"bytes,1,opt,name=object_json,json=objectJson,proto3" json:"object_json,omitempty"`
 	DryRun     bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	Restore    *RestoreMark           `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
-	// Only for a Table. An existing table stays as it is, and the result is `unchanged`. Older builds ignore this field.
+	// Only for a Table. An existing table stays as it is, and the result is `unchanged`.
 	CreateOnly bool `protobuf:"varint,31,opt,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
 	// Unless it is empty, the apply fails with CONFLICT if the object is not this one: what Get returned, without its status,
 	// or `null` for an object that does not exist.
@@ -254,7 +254,7 @@ func (x *ApplyRequest) GetExpectedJson() string {
 }
 
 // Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
-// `undb.io/restoring`. Older builds ignore this message and apply the whole object.
+// `undb.io/restoring`.
 type RestoreMark struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"` // 0 creates the table, and leaves an existing table unchanged.

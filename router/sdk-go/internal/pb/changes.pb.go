@@ -274,7 +274,7 @@ type ChangeEvent struct {
 	// Earlier states of the key may be missing, because this change has come through a link, or stands for several commands. Clients
 	// report it as coalesced.
 	SkipsStates bool `protobuf:"varint,5,opt,name=skips_states,json=skipsStates,proto3" json:"skips_states,omitempty"`
-	// In a linked table from level 5 on, this is set if the last write of the key has changed no other value. It is the position of the
+	// In a linked table, this is set if the last write of the key has changed no other value. It is the position of the
 	// last write of the key that may have done so, or 1 if there was none.
 	JointPosition uint64 `protobuf:"varint,6,opt,name=joint_position,json=jointPosition,proto3" json:"joint_position,omitempty"`
 	unknownFields protoimpl.UnknownFields

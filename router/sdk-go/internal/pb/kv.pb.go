@@ -25,10 +25,10 @@ type Consistency int32
 
 const (
 	Consistency_LINEARIZABLE Consistency = 0
-	// Any replica answers these, or names the leader. Older builds answer NOT_SUPPORTED.
+	// Any replica answers these, or names the leader.
 	Consistency_BOUNDED_STALE Consistency = 1 // with every write that was acknowledged `staleness_ms` before the read came
 	Consistency_ANY           Consistency = 2 // with what it has
-	// Snapshot reads (docs/internals/snapshots.md). Older builds answer NOT_SUPPORTED, because they do not know these values.
+	// Snapshot reads (docs/internals/snapshots.md).
 	Consistency_MARKED Consistency = 3 // Like LINEARIZABLE, but fails with SNAPSHOT_EXPIRED if its keys have changed since the mark in `moment`.
 	Consistency_PINNED Consistency = 4 // Reads the shard's view whose `view_id` is in `moment`, at the store that has it, whoever leads by now.
 )
@@ -382,7 +382,7 @@ func (CommitResponse_Outcome) EnumDescriptor() ([]byte, []int) {
 	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45, 0}
 }
 
-// How a transaction pays its rate quotas. PAY and REFUND have no command, so older stores refuse them with INVALID_ARGUMENT.
+// How a transaction pays its rate quotas. PAY and REFUND have no command.
 type StepRequest_Payment int32
 
 const (
@@ -543,7 +543,7 @@ func (x *KvRequests) GetRequests() []*KvRequest {
 type KvResponses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Responses     []*KvResponse          `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
-	Mark          uint64                 `protobuf:"fixed64,2,opt,name=mark,proto3" json:"mark,omitempty"` // Names the moment at which the store sent this message, for MARKED reads. Older builds send 0.
+	Mark          uint64                 `protobuf:"fixed64,2,opt,name=mark,proto3" json:"mark,omitempty"` // Names the moment at which the store sent this message, for MARKED reads.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -674,13 +674,13 @@ type Header struct {
 	// The fencing token of the restore that sends this request, or 0. With 1, a restore may read under any fence.
 	RestoreFence uint64 `protobuf:"varint,130,opt,name=restore_fence,json=restoreFence,proto3" json:"restore_fence,omitempty"`
 	// Keeps the requests to a linked table in causal order. A write gets a version from this time or later, and every response
-	// has a `clock`. It is ignored for a user, and by older builds.
+	// has a `clock`. It is ignored for a user.
 	AfterMs *uint64 `protobuf:"varint,131,opt,name=after_ms,json=afterMs,proto3,oneof" json:"after_ms,omitempty"`
 	// The turn that the sender of this write holds, or 0. The write waits for no turn. It is an ordinary write if the turn has ended.
 	Turn     uint64 `protobuf:"fixed64,132,opt,name=turn,proto3" json:"turn,omitempty"`
 	EndsTurn bool   `protobuf:"varint,133,opt,name=ends_turn,json=endsTurn,proto3" json:"ends_turn,omitempty"` // The turn ends once this write has been applied, or has failed its condition.
 	// The results of this write have the version 0. A single unconditional increment may then share its log entry with other such
-	// increments of its key. Older builds ignore this.
+	// increments of its key.
 	OmitsVersions bool `protobuf:"varint,134,opt,name=omits_versions,json=omitsVersions,proto3" json:"omits_versions,omitempty"`
 	// False for an application, from which stores hide and protect the internal records of Redis values. True for a proxy or a tool
 	// that handles those records itself. Unset means true.
@@ -1037,32 +1037,32 @@ type KvRequest_Write struct {
 }
 
 type KvRequest_Query struct {
-	Query *QueryRequest `protobuf:"bytes,170,opt,name=query,proto3,oneof"` // older builds answer NOT_SUPPORTED
+	Query *QueryRequest `protobuf:"bytes,170,opt,name=query,proto3,oneof"`
 }
 
 type KvRequest_ChangeBounds struct {
-	ChangeBounds *ChangeBoundsRequest `protobuf:"bytes,171,opt,name=change_bounds,json=changeBounds,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+	ChangeBounds *ChangeBoundsRequest `protobuf:"bytes,171,opt,name=change_bounds,json=changeBounds,proto3,oneof"`
 }
 
 type KvRequest_SiteWrites struct {
-	SiteWrites *SiteWritesRequest `protobuf:"bytes,172,opt,name=site_writes,json=siteWrites,proto3,oneof"` // Before level 4, the answer is NOT_SUPPORTED.
+	SiteWrites *SiteWritesRequest `protobuf:"bytes,172,opt,name=site_writes,json=siteWrites,proto3,oneof"`
 }
 
 type KvRequest_Turn struct {
-	Turn *TurnRequest `protobuf:"bytes,173,opt,name=turn,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+	Turn *TurnRequest `protobuf:"bytes,173,opt,name=turn,proto3,oneof"`
 }
 
 type KvRequest_GuardedWrite struct {
-	// The same as `write`. A write with `unless_kinds` is sent here, so that an older build refuses it instead of ignoring the guard.
+	// The same as `write`. The SDKs of version 0.1.2 send a write with `unless_kinds` here.
 	GuardedWrite *WriteRequest `protobuf:"bytes,174,opt,name=guarded_write,json=guardedWrite,proto3,oneof"`
 }
 
 type KvRequest_Commit struct {
-	Commit *CommitRequest `protobuf:"bytes,175,opt,name=commit,proto3,oneof"` // Before level 4, the answer is NOT_SUPPORTED.
+	Commit *CommitRequest `protobuf:"bytes,175,opt,name=commit,proto3,oneof"`
 }
 
 type KvRequest_Validate struct {
-	Validate *ValidateRequest `protobuf:"bytes,176,opt,name=validate,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+	Validate *ValidateRequest `protobuf:"bytes,176,opt,name=validate,proto3,oneof"`
 }
 
 type KvRequest_Step struct {
@@ -1070,7 +1070,7 @@ type KvRequest_Step struct {
 }
 
 type KvRequest_Snapshot struct {
-	Snapshot *SnapshotRequest `protobuf:"bytes,178,opt,name=snapshot,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+	Snapshot *SnapshotRequest `protobuf:"bytes,178,opt,name=snapshot,proto3,oneof"`
 }
 
 func (*KvRequest_Get) isKvRequest_Op() {}
@@ -1610,7 +1610,7 @@ func (x *BatchedGet) GetKey() []byte {
 type GetResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Records []*MaybeRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
-	Checks  []*Check               `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"` // In the order of the keys, and without `start`. Older builds send none.
+	Checks  []*Check               `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"` // In the order of the keys, and without `start`.
 	// If there are any, each record answers the get of a batch that has this id. The other gets of that batch are answered one by one.
 	BatchIds      []uint64 `protobuf:"varint,3,rep,packed,name=batch_ids,json=batchIds,proto3" json:"batch_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1807,7 +1807,7 @@ type ScanRequest struct {
 	Sites         SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
 	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"`    // The response has a Check. It needs the consistency LINEARIZABLE.
 	Moment        uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                             // For the consistencies MARKED and PINNED.
-	CheckFilter   *KeyPrefixes           `protobuf:"bytes,10,opt,name=check_filter,json=checkFilter,proto3" json:"check_filter,omitempty"` // The `filter` of the Check. It is ignored below level 5, and does not affect the records.
+	CheckFilter   *KeyPrefixes           `protobuf:"bytes,10,opt,name=check_filter,json=checkFilter,proto3" json:"check_filter,omitempty"` // The `filter` of the Check. It does not affect the records.
 	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1978,7 +1978,7 @@ type ScanResponse struct {
 	Records []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// Go on here (forward: inclusive start; reverse: exclusive end). Empty: the range is exhausted.
 	Next          []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
-	Check         *Check `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"` // It covers the keys that this page has passed. Older builds send none.
+	Check         *Check `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"` // It covers the keys that this page has passed.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2042,13 +2042,13 @@ type ChangeBoundsRequest struct {
 	WantsMarks bool                   `protobuf:"varint,3,opt,name=wants_marks,json=wantsMarks,proto3" json:"wants_marks,omitempty"`
 	Keys       [][]byte               `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"` // At most 1,000 encoded keys of the range, whose versions are wanted.
 	// Closes a consistent cut at this stamp, unless it is 0. The leader commits an entry with a higher stamp, and waits until no lock
-	// has a lower receipt. It answers SERVER_BUSY if that takes too long. It needs a token of the cluster, and level 4.
+	// has a lower receipt. It answers SERVER_BUSY if that takes too long. It needs a token of the cluster.
 	CloseCut uint64 `protobuf:"varint,5,opt,name=close_cut,json=closeCut,proto3" json:"close_cut,omitempty"`
 	// Starts or renews the lease with this id, unless it is 0. While a shard has a lease, it records its changes even if its table
-	// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`. Below level 4 it is ignored.
+	// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`.
 	BackupLease       uint64 `protobuf:"varint,6,opt,name=backup_lease,json=backupLease,proto3" json:"backup_lease,omitempty"`
 	EndsBackupLease   bool   `protobuf:"varint,7,opt,name=ends_backup_lease,json=endsBackupLease,proto3" json:"ends_backup_lease,omitempty"` // Ends that lease instead.
-	KeepsClock        bool   `protobuf:"varint,8,opt,name=keeps_clock,json=keepsClock,proto3" json:"keeps_clock,omitempty"`                  // `close_cut` only waits for the locks, and commits no entry. Builds below level 5 ignore it.
+	KeepsClock        bool   `protobuf:"varint,8,opt,name=keeps_clock,json=keepsClock,proto3" json:"keeps_clock,omitempty"`                  // `close_cut` only waits for the locks, and commits no entry.
 	WantsSettledState bool   `protobuf:"varint,9,opt,name=wants_settled_state,json=wantsSettledState,proto3" json:"wants_settled_state,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -2157,14 +2157,13 @@ type ChangeBounds struct {
 	Changed   uint64                 `protobuf:"varint,6,opt,name=changed,proto3" json:"changed,omitempty"`          // No record has changed after this position.
 	Keys      uint64                 `protobuf:"varint,7,opt,name=keys,proto3" json:"keys,omitempty"`                // Records and tombstones of the whole shard. It is 0 for a user.
 	Marks     []byte                 `protobuf:"bytes,8,opt,name=marks,proto3" json:"marks,omitempty"`               // The encoded undb_types::LinkMarks, if they were wanted. They are empty for a user.
-	Versions  []uint64               `protobuf:"varint,9,rep,packed,name=versions,proto3" json:"versions,omitempty"` // For each key, the version of its record or tombstone, or 0. Builds below level 4 send none.
+	Versions  []uint64               `protobuf:"varint,9,rep,packed,name=versions,proto3" json:"versions,omitempty"` // For each key, the version of its record or tombstone, or 0.
 	Discarded uint64                 `protobuf:"varint,10,opt,name=discarded,proto3" json:"discarded,omitempty"`     // The highest version of any tombstone that has been removed.
 	// Repeats `close_cut`. Every change that has, or will have, a lower commit stamp has a position of at most `clock`.
-	// Builds below level 4 send 0.
 	ClosedCut uint64 `protobuf:"varint,11,opt,name=closed_cut,json=closedCut,proto3" json:"closed_cut,omitempty"`
 	IsLeased  bool   `protobuf:"varint,12,opt,name=is_leased,json=isLeased,proto3" json:"is_leased,omitempty"` // The shard records its changes only for a backup. `is_tracked` is then false.
 	// If it was wanted: a number that changes with every group that a link writes in several commands. It is unset while the shard
-	// may hold a part of a transaction, and in builds below level 5.
+	// may hold a part of a transaction.
 	SettledState  *uint64 `protobuf:"fixed64,13,opt,name=settled_state,json=settledState,proto3,oneof" json:"settled_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3107,9 +3106,9 @@ type Mutation struct {
 	Op      isMutation_Op `protobuf_oneof:"op"`
 	IsLocal bool          `protobuf:"varint,10,opt,name=is_local,json=isLocal,proto3" json:"is_local,omitempty"` // In an active-active table, it runs at this site even if it depends on the current record.
 	// Bit k stands for the record kind k, from 1 to 15. If the live record has such a kind, the write fails with WRONG_KIND before any
-	// condition is evaluated. It needs level 4, and `guarded_write`.
+	// condition is evaluated.
 	UnlessKinds   uint32 `protobuf:"varint,12,opt,name=unless_kinds,json=unlessKinds,proto3" json:"unless_kinds,omitempty"`
-	IsMerged      bool   `protobuf:"varint,13,opt,name=is_merged,json=isMerged,proto3" json:"is_merged,omitempty"` // It stands for several commands, so change streams say that it skips states. Below level 5 it is ignored.
+	IsMerged      bool   `protobuf:"varint,13,opt,name=is_merged,json=isMerged,proto3" json:"is_merged,omitempty"` // It stands for several commands, so change streams say that it skips states.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3310,7 +3309,7 @@ type Replicate struct {
 	Rule   uint32                 `protobuf:"varint,3,opt,name=rule,proto3" json:"rule,omitempty"`    // undb_types::Replication
 	// Set instead of the fence by a client that brings its own write from a secondary site to the primary of this term.
 	ForwardedTerm uint64 `protobuf:"varint,20,opt,name=forwarded_term,json=forwardedTerm,proto3" json:"forwarded_term,omitempty"`
-	// An encoded undb_types::MarkUpdate in place of the other fields. It must be the last mutation, and needs level 4.
+	// An encoded undb_types::MarkUpdate in place of the other fields. It must be the last mutation.
 	Mark          []byte `protobuf:"bytes,4,opt,name=mark,proto3" json:"mark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3891,7 +3890,7 @@ type WriteResponse struct {
 	Applied bool              `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
 	Failed  uint32            `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"`
 	Results []*MutationResult `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
-	// In an active-active table from level 4 on: a position of the change stream that covers all that this write saw and changed.
+	// In an active-active table: a position of the change stream that covers all that this write saw and changed.
 	Position      uint64 `protobuf:"varint,20,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4035,7 +4034,7 @@ type Check struct {
 	// The shard that was read, and a log index that it had applied before the read. Only ValidateRequest uses them.
 	ShardId       uint64       `protobuf:"varint,6,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
 	Index         uint64       `protobuf:"varint,7,opt,name=index,proto3" json:"index,omitempty"`
-	Filter        *KeyPrefixes `protobuf:"bytes,8,opt,name=filter,proto3" json:"filter,omitempty"` // If it has prefixes, only these keys of the range count. It needs level 5.
+	Filter        *KeyPrefixes `protobuf:"bytes,8,opt,name=filter,proto3" json:"filter,omitempty"` // If it has prefixes, only these keys of the range count.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4183,7 +4182,7 @@ type ValidateResponse struct {
 	state         protoimpl.MessageState   `protogen:"open.v1"`
 	Verdict       ValidateResponse_Verdict `protobuf:"varint,1,opt,name=verdict,proto3,enum=undb.v1.ValidateResponse_Verdict" json:"verdict,omitempty"`
 	Changed       uint32                   `protobuf:"varint,2,opt,name=changed,proto3" json:"changed,omitempty"`     // With CHANGED, the index of a check that does not hold.
-	Marks         []uint32                 `protobuf:"fixed32,3,rep,packed,name=marks,proto3" json:"marks,omitempty"` // With READ. A mark is never 0. Older stores return none.
+	Marks         []uint32                 `protobuf:"fixed32,3,rep,packed,name=marks,proto3" json:"marks,omitempty"` // With READ. A mark is never 0.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -429,7 +429,7 @@ type ResolveResponse struct {
 	Incarnation   uint32 `protobuf:"varint,61,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Trust         *Trust `protobuf:"bytes,100,opt,name=trust,proto3" json:"trust,omitempty"`
 	MetadataAway  bool   `protobuf:"varint,150,opt,name=metadata_away,json=metadataAway,proto3" json:"metadata_away,omitempty"` // it serves its last good routes
-	RouterGroup   string `protobuf:"bytes,215,opt,name=router_group,json=routerGroup,proto3" json:"router_group,omitempty"`     // its own, to one who names no table; empty from older builds
+	RouterGroup   string `protobuf:"bytes,215,opt,name=router_group,json=routerGroup,proto3" json:"router_group,omitempty"`     // its own, to one who names no table
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,7 +533,7 @@ type SubscribeRequest struct {
 	Token         string                 `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	Tables        []*KnownTable          `protobuf:"bytes,3,rep,name=tables,proto3" json:"tables,omitempty"`
 	GroupsKnown   *uint64                `protobuf:"varint,120,opt,name=groups_known,json=groupsKnown,proto3,oneof" json:"groups_known,omitempty"` // a proxy follows the router groups, and has this revision
-	Level         uint32                 `protobuf:"varint,121,opt,name=level,proto3" json:"level,omitempty"`                                      // The highest cluster level that the build supports. It is 0 before level 5.
+	Level         uint32                 `protobuf:"varint,121,opt,name=level,proto3" json:"level,omitempty"`                                      // The highest cluster level that the build supports.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

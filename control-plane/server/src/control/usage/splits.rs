@@ -29,7 +29,7 @@ impl BlockedSplits {
                 "automatic splits are on hold, because an application has relied on keys without a common hash tag \
                  being in one shard",
                 "Set spec.splitPolicy to Never to keep it so, or to Always to let the table grow. Redis commands and \
-                 transactions work across shards from cluster level 4 on, but a batch needs a common {tag}",
+                 transactions work across shards, but a batch needs a common {tag}",
             ),
         };
         let overdue = match overdue_shards {

@@ -216,11 +216,6 @@ impl SnapshotCoordinator {
         match self.steps.call_store(header, Op::Snapshot(v1::SnapshotRequest { action }), deadline).await {
             Ok(kv_response::Result::Snapshot(response)) => Ok(response),
             Ok(_) => Err(unexpected_response(store_id)),
-            Err(error) if error.code() == ErrorCode::NotSupported => {
-                let message =
-                    format!("store {store_id} runs a version without snapshots; finish the upgrade");
-                Err(wire_error(ErrorCode::NotSupported, message))
-            }
             Err(error) => Err(error),
         }
     }
