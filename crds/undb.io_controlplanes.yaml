@@ -1055,7 +1055,7 @@ spec:
                         pattern: ^[1-9][0-9]*h$
                         type: string
                       keyType:
-                        description: "The type of the private key. Ed25519 locks out the Python SDK, and is deprecated. Default: that of cert-manager, RSA2048."
+                        description: "The type of the private key. The Python SDK cannot connect with Ed25519. Default: that of cert-manager, RSA2048."
                         enum:
                         - RSA2048
                         - RSA3072

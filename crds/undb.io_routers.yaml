@@ -206,8 +206,9 @@ spec:
                     description: TLS for client connections.
                     properties:
                       enabled:
-                        default: false
-                        description: Whether clients must use TLS.
+                        description: |-
+                          Whether clients must use TLS. Default: running proxies keep their mode, and new ones require TLS if the
+                          ControlPlane has it.
                         type: boolean
                     type: object
                 type: object
@@ -590,8 +591,9 @@ spec:
                     description: TLS for client connections.
                     properties:
                       enabled:
-                        default: false
-                        description: Whether clients must use TLS.
+                        description: |-
+                          Whether clients must use TLS. Default: running proxies keep their mode, and new ones require TLS if the
+                          ControlPlane has it.
                         type: boolean
                     type: object
                 type: object
@@ -748,6 +750,9 @@ spec:
                 format: int64
                 minimum: 0
                 type: integer
+              graphTls:
+                description: Whether the graph proxies' clients must use TLS.
+                type: boolean
               image:
                 description: The image in use.
                 type: string
@@ -765,6 +770,9 @@ spec:
                 format: int64
                 minimum: 0
                 type: integer
+              proxyTls:
+                description: Whether Redis, HTTP and gRPC clients must use TLS.
+                type: boolean
               readyReplicas:
                 description: Ready routing and proxy processes.
                 format: int64

@@ -73,6 +73,9 @@ spec:
                   Accepts a backup that is not one consistent cut, as that of a standby or an active-active table never is. Default:
                   such a Backup is Partial.
                 type: boolean
+              allowUnencrypted:
+                description: "Backs up tables on encrypted stores without `to.encryption`. Default: such a Backup fails."
+                type: boolean
               bytesPerSecond:
                 description: "Rate limit for keys and values. Default: no limit."
                 maxLength: 32

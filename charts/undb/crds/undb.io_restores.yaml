@@ -65,6 +65,12 @@ spec:
           spec:
             description: The backup and tables to restore. Each target table must be absent or empty.
             properties:
+              allowInconsistent:
+                description: "Accepts data that is not one consistent cut. Default: such a Restore fails."
+                type: boolean
+              allowUnencrypted:
+                description: "Restores an encrypted backup of encrypted stores to unencrypted stores. Default: such a Restore fails."
+                type: boolean
               bytesPerSecond:
                 description: "Rate limit for keys and values. Default: no limit."
                 maxLength: 32

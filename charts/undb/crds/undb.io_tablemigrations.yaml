@@ -61,6 +61,9 @@ spec:
           spec:
             description: Desired state of the TableMigration.
             properties:
+              allowUnencrypted:
+                description: "Allows a move from encrypted to unencrypted stores. Default: false."
+                type: boolean
               bytesPerSecond:
                 description: "Average copy rate, summed over all replicas. Default: as fast as the stores' limits allow."
                 maxLength: 32
