@@ -149,7 +149,9 @@ async fn a_collection_has_a_type_but_no_value(client: &Client, table: &Table, re
                 |error: &Error| error.code() == ErrorCode::WrongKind && error.to_string().contains(name);
             assert!(result.as_ref().is_err_and(is_refusal), "read {index} of {name}: {result:?}");
         }
-        assert_eq!(must(table.meta(name).await).expect("a record").kind, kind);
+        let heads =
+            [must(table.meta(name).await), must(table.get_atomic([name, "z"], false).await).remove(0)];
+        assert_eq!(heads.map(|head| head.map(|record| record.kind)), [Some(kind); 2]);
         assert_wrong_kind(table.put_with("copy", "", PutOptions::new().kind(kind)).await);
     }
 
@@ -167,6 +169,17 @@ async fn a_collection_has_a_type_but_no_value(client: &Client, table: &Table, re
         assert_eq!(shown.collect::<Vec<_>>(), expected);
     }
     must(snapshot.close().await);
+
+    // A transaction that acts on a refusal runs again if the key changes before its commit.
+    let saw_collection = client.transact::<_, Error, _, _>(|tx: Transaction| async move {
+        let is_refused = tx.get_many(table, ["a", "c:zset"]).await.is_err();
+        if is_refused {
+            table.put("c:zset", "text").await?;
+        }
+        tx.delete(table, "a")?;
+        Ok(is_refused)
+    });
+    assert!(!must(saw_collection.await));
 
     let replace = |name| Mutation::put_with(name, "text", PutOptions::new().return_previous());
     let previous =
@@ -253,6 +266,11 @@ async fn records_that_an_application_writes_with_kinds_are_its_own(table: &Table
     must(redis.run("DEL kinds").await);
 }
 
+/// Returns true for the registry's entry of the string `paged`. The collector can remove the entries of replaced values at any time.
+fn is_live_entry(record: &Record) -> bool {
+    record.kind == 8 && record.value.ends_with(b"paged")
+}
+
 async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     let stored = must(scan(raw, ScanOptions::all()).await);
     let is_internal = |record: &Record| matches!(record.kind, 2 | 7 | 8);
@@ -265,7 +283,8 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     }
     let first = |kind| stored.iter().find(|(_, record)| record.kind == kind).expect("a record of this kind");
     assert_wrong_kind(table.delete(&first(7).0).await);
-    assert_wrong_kind(table.delete(&first(8).0).await);
+    let entry = stored.iter().find(|(_, record)| is_live_entry(record)).expect("an entry of the registry");
+    assert_wrong_kind(table.delete(&entry.0).await);
     assert_wrong_kind(table.put_with("copy", first(9).1.value.clone(), PutOptions::new().kind(9)).await);
     let replace = Mutation::put_with("paged", "text", PutOptions::new().return_previous());
     assert_wrong_kind(table.write(Batch::new().and(replace.clone())).await);
@@ -289,15 +308,19 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
 
 async fn a_range_delete_keeps_the_registry_of_other_values(table: &Table) {
     let raw = table.reading_raw();
-    let stored = must(scan(&raw, ScanOptions::all()).await);
-    assert!(stored.iter().any(|(_, record)| record.kind == 8));
+    let live_keys = async || -> Vec<Key> {
+        let records = must(scan(&raw, ScanOptions::all()).await).into_iter();
+        records.filter(|(_, record)| record.kind != 8 || is_live_entry(record)).map(|(key, _)| key).collect()
+    };
+    let stored = live_keys().await;
+    assert!(stored.iter().any(|key| key.hash == undb_types::redis_kind::REGISTRY));
     // The registry is stored between these keys.
     for key in [Key::from("zz"), Key::new(vec![0xff_u8, 0xff], "")] {
         must(table.put(key, "v").await);
     }
     // This is what `delete_range` does in a table with literal keys.
     assert_eq!(must(table.delete_stored_range(Span::Between("zz".into(), None)).await), 2);
-    assert_eq!(must(scan(&raw, ScanOptions::all()).await), stored);
+    assert_eq!(live_keys().await, stored);
 }
 
 async fn a_query_reads_no_internal_record(table: &Table) {

@@ -202,6 +202,27 @@ def test_a_scan_does_not_read_an_incremented_key_beyond_its_result(client: undb.
     assert contents(table.scan()) == ["job/0=2", "job/1=1", "job/2=3", "job/taken=2"]
 
 
+def test_a_transaction_depends_on_a_collection_that_it_could_not_get(
+    client: undb.Client, addresses: dict[str, str]
+) -> None:
+    host, port = addresses["redis"].split(":")
+    with socket.create_connection((host, int(port))) as redis, redis.makefile("rb") as replies:
+        redis.sendall(b"RPUSH queue first\r\n")
+        assert replies.readline() == b":1\r\n"
+    table = client.table("default")
+
+    def is_collection(tx: undb.Transaction) -> bool:
+        tx.put(table, "other", "value")
+        try:
+            tx.get(table, "queue")
+        except undb.WrongKindError:
+            table.put("queue", "text")
+            return True
+        return False
+
+    assert not client.transact(is_collection)
+
+
 def test_a_transaction_gets_a_paged_string_that_it_has_scanned(client: undb.Client, addresses: dict[str, str]) -> None:
     host, port = addresses["redis"].split(":")
     with socket.create_connection((host, int(port))) as redis, redis.makefile("rb") as replies:

@@ -17,6 +17,7 @@ from undb._mutations import Delete, Duration, Mutation, to_ms
 from undb._retry import PING_SECONDS, CallError, IdempotencyKeys, Operation, Retries, repeatable, write
 from undb._tags import KeyRange, Selection, mutation_under_tag, under_tag
 from undb._types import (
+    COLLECTION_KINDS,
     Event,
     EventType,
     Key,
@@ -40,7 +41,6 @@ CONCURRENT_WRITES_MAX = 32
 _BATCH_LEN_MAX = 1000
 _MULTI_GET_KEYS_MAX = 10_000
 _PAGE_SIZE_MAX = 10_000
-_COLLECTION_KINDS = frozenset({1, 3, 4, 5, 6})
 _PAGE_BYTES = 8 << 20
 _REOPEN_PAUSES = (0.1, 1.0)
 _DELETE_RANGE_TIMEOUT = 60.0
@@ -303,7 +303,7 @@ class BaseTable[ClientT]:
         records = selection.filter(stored)
         if scan.needs_values:
             # A Redis collection stays without a value, as in any other scan. The gateway would refuse its get.
-            names = [record.key for record in records if record.kind not in _COLLECTION_KINDS]
+            names = [record.key for record in records if record.kind not in COLLECTION_KINDS]
             read = dict(zip(names, (yield from self._get_many(names)), strict=True))
             records = list(filter(None, (read.get(record.key, record) for record in records)))
             yield from scan.identity.confirm(self)

@@ -19,7 +19,7 @@ from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable
 from undb._retry import Operation, repeatable, write
 from undb._tags import KeyRange, Selection, with_key
-from undb._types import Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
+from undb._types import COLLECTION_KINDS, Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000
@@ -171,6 +171,17 @@ class BaseTransaction[ClientT]:
         records = yield from self._get_stored(table, [table._stored_key(name) for name in names])
         return [record and with_key(record, name) for name, record in zip(names, records, strict=True)]
 
+    def _read_checked(self, table: BaseTable[ClientT], keys: list[Key]) -> Operation[list[pb.GetResponse]]:
+        while True:
+            try:
+                return (yield from table._get_results(keys, pb.ReadOptions(with_checks=True)))
+            except errors.WrongKindError:
+                # The function may act on this refusal, which has no check.
+                heads = yield from table._get_results(keys, pb.ReadOptions(with_checks=True, no_value=True))
+                if checks := [head.check for head in heads if head.record.kind in COLLECTION_KINDS]:
+                    self._checks += checks
+                    raise
+
     def _get_stored(self, table: BaseTable[ClientT], wanted: list[Key]) -> Operation[list[Record | None]]:
         reads, writes = self._reads[table.name], self._writes.setdefault(table.name, {})
         unread = [
@@ -178,7 +189,7 @@ class BaseTransaction[ClientT]:
             for key in dict.fromkeys(wanted)
             if not reads.knows(key) and not any(map(_replaces, writes.get(key, ())))
         ]
-        results = yield from table._get_results(unread, pb.ReadOptions(with_checks=True))
+        results = yield from self._read_checked(table, unread)
         for key, result in zip(unread, results, strict=True):
             self._checks.append(result.check)
             reads.note_get(key, to_record(key, result.record) if result.HasField("record") else None)

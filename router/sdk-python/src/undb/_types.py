@@ -10,6 +10,9 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MILLISECOND = timedelta(milliseconds=1)
 _LATEST_MS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // MILLISECOND
 
+COLLECTION_KINDS = frozenset({1, 3, 4, 5, 6})
+"""The record kinds of Redis hashes, lists, sets, sorted sets and streams, whose gets a gateway refuses."""
+
 # These two are not `type` statements, because a program may pass `KeyLike` to `isinstance` or `get_args`.
 Data = bytes | bytearray | memoryview | str
 """Bytes, or text that is stored as UTF-8."""

@@ -3,13 +3,15 @@
 use super::table::GatewayTable;
 use super::wire::{self, CheckToken};
 use super::{Endpoint, WriteKind, invalid_response, timed};
+use crate::redis_values::RecordView;
 use crate::snapshot::refuse_in_snapshot;
 use crate::table::ValueWanted;
-use crate::{Check, Commit, CommitOutcome, Error, Key, Record, Result, ScanOptions};
+use crate::{Check, Commit, CommitOutcome, Error, ErrorCode, Key, Record, Result, ScanOptions};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use undb_gateway::v1 as gw;
+use undb_types::redis_kind;
 
 /// Records, the cursor after them, and their check.
 type CheckedPage = (Vec<(Key, Record)>, Bytes, Check);
@@ -20,12 +22,44 @@ impl<'a> GatewayTable<'a> {
         CheckToken::decode(token)?.check_of(self.table)?.ok_or_else(invalid_response)
     }
 
-    pub fn get_checked(self, keys: Vec<Key>) -> BoxFuture<'a, Result<Vec<CheckedRecord>>> {
+    async fn results_with_checks(self, keys: &[Key], wanted: ValueWanted) -> Result<Vec<gw::GetResponse>> {
+        let options = gw::ReadOptions { with_checks: true, staleness: None, ..self.options(wanted) };
+        Ok(self.get_results(keys, options).await?.0)
+    }
+
+    /// Reads the values of all keys except Redis collections, whose gets a gateway refuses without a check.
+    async fn results_around_collections(self, keys: &[Key]) -> Result<Vec<gw::GetResponse>> {
+        let mut results = self.results_with_checks(keys, ValueWanted::No).await?;
+        let (mut others, mut other_keys) = (Vec::new(), Vec::new());
+        for (index, result) in results.iter().enumerate() {
+            if !result.record.as_ref().is_some_and(|record| redis_kind::is_collection(record.kind)) {
+                others.push(index);
+                other_keys.push(keys[index].clone());
+            }
+        }
+        let read = self.results_with_checks(&other_keys, ValueWanted::Yes).await?;
+        for (index, result) in others.into_iter().zip(read) {
+            results[index] = result;
+        }
+        Ok(results)
+    }
+
+    pub fn get_checked(
+        self,
+        keys: Vec<Key>,
+        wanted: ValueWanted,
+    ) -> BoxFuture<'a, Result<Vec<CheckedRecord>>> {
         Box::pin(async move {
             refuse_in_snapshot(self.table)?;
-            let options =
-                gw::ReadOptions { with_checks: true, staleness: None, ..self.options(ValueWanted::Yes) };
-            let (results, _) = self.get_results(&keys, options).await?;
+            let results = match self.results_with_checks(&keys, wanted).await {
+                // A transaction refuses a collection itself, after it has recorded the check on which that depends.
+                Err(error)
+                    if error.code() == ErrorCode::WrongKind && self.table.records == RecordView::WithTops =>
+                {
+                    self.results_around_collections(&keys).await?
+                }
+                results => results?,
+            };
             let checked = |result: gw::GetResponse| {
                 Ok((result.record.map(wire::record_from_wire), self.check_in(&result.check)?))
             };

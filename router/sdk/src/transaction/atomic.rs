@@ -109,9 +109,11 @@ impl Table {
                 return Ok(records);
             }
             if self.through_gateway().is_some() {
+                // Without values, a Redis collection is no error.
+                let table = &if matches!(wanted, ValueWanted::No) { self.with_tops() } else { self.clone() };
                 let read = |tx: crate::Transaction| {
                     let keys = keys.clone();
-                    async move { tx.get_many(self, keys).await }
+                    async move { tx.get_many(table, keys).await }
                 };
                 return Client { core: self.core.clone() }.transact::<_, Error, _, _>(read).await;
             }

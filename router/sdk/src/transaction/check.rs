@@ -135,14 +135,7 @@ impl Table {
             let partitioning = table.partitioning();
             let encoded = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<_>>>()?;
             if let Some(gateway) = table.through_gateway() {
-                let mut found = gateway.get_checked(keys).await?;
-                if matches!(wanted, ValueWanted::No) {
-                    found
-                        .iter_mut()
-                        .filter_map(|(record, _)| record.as_mut())
-                        .for_each(|record| record.value.clear());
-                }
-                return Ok((found, encoded.len() <= 1));
+                return Ok((gateway.get_checked(keys, wanted).await?, encoded.len() <= 1));
             }
             table.redirect_read(|| Touched::keys(&encoded)).await?;
             let (table_id, link_term) = (table.id(), table.link_term());

@@ -25,6 +25,14 @@ public final class KeyValue {
     return new KeyValue(new Key(entry.getKey(), entry.getSortKey()), entry.getRecord());
   }
 
+  /** Returns true for the kind of a Redis hash, list, set, sorted set or stream. */
+  static boolean isCollection(int kind) {
+    return switch (kind) {
+      case 1, 3, 4, 5, 6 -> true;
+      default -> false;
+    };
+  }
+
   KeyValue withKey(Key name) {
     return new KeyValue(name, message);
   }

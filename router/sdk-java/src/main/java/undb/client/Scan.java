@@ -133,10 +133,7 @@ public final class Scan {
 
   /** Returns false for a Redis collection, whose get the gateway would refuse. */
   private static boolean isReadable(KeyValue record) {
-    return switch (record.kind()) {
-      case 1, 3, 4, 5, 6 -> false;
-      default -> true;
-    };
+    return !KeyValue.isCollection(record.kind());
   }
 
   /** Replaces each readable record by the result of its get. */

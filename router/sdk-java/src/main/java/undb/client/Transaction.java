@@ -158,13 +158,36 @@ public final class Transaction {
     checks.add(check);
   }
 
+  private CompletableFuture<List<Pb.GetResponse>> readChecked(
+      Operation operation, TableRef table, List<Key> keys) {
+    // The function may act on the refusal of a Redis collection, which has no check.
+    return Futures.recover(
+        table.getStored(operation, keys),
+        WrongKindException.class,
+        refusal ->
+            table
+                .withoutValues()
+                .getStored(operation, keys)
+                .thenCompose(heads ->
+                    noteCollections(heads)
+                        ? CompletableFuture.failedFuture(refusal)
+                        : readChecked(operation, table, keys)));
+  }
+
+  /** Notes the checks of the Redis collections, and returns true if there are any. */
+  private boolean noteCollections(List<Pb.GetResponse> heads) {
+    List<Pb.GetResponse> collections =
+        heads.stream().filter(head -> KeyValue.isCollection(head.getRecord().getKind())).toList();
+    collections.forEach(head -> noteCheck(head.getCheck()));
+    return !collections.isEmpty();
+  }
+
   private synchronized CompletableFuture<List<Optional<KeyValue>>> read(
       Operation operation, TableRef table, List<Key> names) {
     TransactionTable state = use(table);
     List<Key> unread =
         names.stream().map(table::stored).distinct().filter(state::needsRead).toList();
-    return withChecks(table)
-        .getStored(operation, unread)
+    return readChecked(operation, withChecks(table), unread)
         .thenApply(results -> {
           synchronized (this) {
             for (int index = 0; index < unread.size(); index++) {
