@@ -49,6 +49,16 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the TLS of the calls that are made for viewers. A viewer who logs in does not get the planner's certificate,
+    /// because a cluster without tokens would accept that certificate whatever the viewer's token is.
+    pub(crate) fn viewer_tls(&self) -> Option<TlsFiles> {
+        let files = self.tls.clone()?;
+        Some(match self.admin_token_file {
+            Some(_) => TlsFiles { cert_file: None, key_file: None, ..files },
+            None => files,
+        })
+    }
+
     /// Refuses a setting with which the planner cannot run.
     pub fn validate(&self) -> Result<(), String> {
         if self.endpoints.is_empty() {
@@ -74,6 +84,20 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_viewer_who_logs_in_does_not_get_the_certificate_of_the_planner() {
+        let only_ca = TlsFiles { ca_file: "ca.crt".into(), cert_file: None, key_file: None };
+        let own = TlsFiles {
+            cert_file: Some("tls.crt".into()),
+            key_file: Some("tls.key".into()),
+            ..only_ca.clone()
+        };
+        let local = Config { tls: Some(own.clone()), ..Config::default() };
+        assert_eq!(local.viewer_tls(), Some(own));
+        let with_login = Config { admin_token_file: Some("admin-token".into()), ..local };
+        assert_eq!(with_login.viewer_tls(), Some(only_ca));
+    }
 
     #[test]
     fn an_invalid_setting_is_named() {

@@ -65,8 +65,9 @@ pub fn start(
         let requires_login = config.admin_token_file.is_some();
         let tls = Tls::open_for_clients(config.tls.as_ref(), "console_tls", config.console_tls)?;
 
-        let anonymous = Options::new(config.endpoints.clone()).tls(config.tls.clone().map(TlsOptions::Files));
-        let mut own = anonymous.clone();
+        let anonymous =
+            Options::new(config.endpoints.clone()).tls(config.viewer_tls().map(TlsOptions::Files));
+        let mut own = anonymous.clone().tls(config.tls.clone().map(TlsOptions::Files));
         own.token_file.clone_from(&config.admin_token_file);
         own.timeouts.admin = CALL_TIMEOUT;
         let admin = Admin::new(&own).map_err(|error| StartError::Config(error.to_string()))?;
