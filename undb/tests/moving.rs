@@ -68,6 +68,12 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     );
     let ran = dev.run(&["move", "table", "t", "--to", "trial"]);
     assert!(ran.code != 0 && ran.stderr.contains("by migration m"), "{}", ran.stderr);
+    std::thread::scope(|scope| {
+        scope.spawn(|| dev.good(&["move", "table", "t", "--bandwidth", "1Gi"]));
+        scope.spawn(|| dev.good(&["move", "table", "t", "--concurrency", "7"]));
+    });
+    let pace = &get(&dev, &["migration", "m"])["spec"];
+    assert!(pace["bytesPerSecond"] == "1Gi" && pace["concurrency"] == 7, "{pace}");
     let out = dev.good(&["move", "table", "t", "--resume", "--wait"]);
     assert!(out.contains("Done, 3 replicas with equal checksums"), "{out}");
     assert_eq!(engines(&dev), [0, 3, 0]);

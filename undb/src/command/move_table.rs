@@ -3,6 +3,7 @@
 //! Each form reads the table's last migration and applies a TableMigration: a file can do whatever this can.
 
 use super::get::{Kind, fetch};
+use super::update::{Current, update};
 use crate::bytes_text::{self, counted};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
@@ -96,12 +97,11 @@ pub async fn run(args: Args) -> Outcome {
             && args.factor.is_none_or(|factor| table["spec"]["replication"]["factor"] == factor);
         !progress.ready && (!args.names_place() || is_same && !known.spec.cancel)
     };
-    let mut migration = match last.filter(is_meant) {
+    let migration = match last.filter(is_meant) {
         Some((known, progress)) => {
             // Only a pause that ends lifts a halt.
             if args.resume && progress.phase == MigrationPhase::Halted {
-                let spec = TableMigrationSpec { paused: true, ..known.spec.clone() };
-                apply(&admin, &TableMigration { spec, ..known.clone() }).await?;
+                apply(&admin, &known, |spec| spec.paused = true).await?;
             }
             known
         }
@@ -114,8 +114,7 @@ pub async fn run(args: Args) -> Outcome {
         }
         None => new(&args, &table)?,
     };
-    steer(&mut migration.spec, &args);
-    apply(&admin, &migration).await?;
+    apply(&admin, &migration, |spec| steer(spec, &args)).await?;
     follow(&admin, migration.name(), &args).await
 }
 
@@ -149,8 +148,21 @@ fn steer(spec: &mut TableMigrationSpec, args: &Args) {
     spec.cancel |= args.cancel;
 }
 
-async fn apply(admin: &Admin, migration: &TableMigration) -> Outcome<()> {
-    let done = admin.apply(Object::TableMigration(migration.clone()).to_json(), false).await?;
+/// Changes the migration as the cluster has it now, or creates it.
+async fn apply(
+    admin: &Admin,
+    migration: &TableMigration,
+    change: impl Fn(&mut TableMigrationSpec),
+) -> Outcome<()> {
+    let derive = async |current: &Current| {
+        let mut wanted = match &current.object {
+            Some(Object::TableMigration(latest)) => latest.clone(),
+            _ => migration.clone(),
+        };
+        change(&mut wanted.spec);
+        Ok(Object::TableMigration(wanted))
+    };
+    let done = update(admin, Kind::Migrations, migration.name(), false, derive).await?;
     done.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     Ok(())
 }

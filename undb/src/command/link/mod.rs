@@ -8,7 +8,8 @@ mod saved;
 mod storage;
 mod switch;
 
-use super::get::{Kind, fetch};
+use super::get::{Kind, fetch, not_found};
+use super::update::{Current, update};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -16,7 +17,7 @@ use futures::StreamExt;
 use std::time::{Duration, Instant};
 use undb_proto::v1::{self, change_link_request::Change};
 use undb_sdk::Admin;
-use undb_spec::{LinkProgress, Object, TableLink};
+use undb_spec::{LinkProgress, Object, TableLink, TableLinkSpec};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many tables of `--all` are handled concurrently.
@@ -135,6 +136,27 @@ impl Link {
         })
     }
 
+    /// Changes the link's spec as it is now, which may differ from the one that was read.
+    async fn edit(&self, admin: &Admin, change: impl Fn(&mut TableLinkSpec) -> Outcome<()>) -> Outcome<()> {
+        let name = self.object.name();
+        let derive = async |current: &Current| {
+            let Some(Object::TableLink(mut link)) = current.object.clone() else {
+                return Err(not_found(Kind::Links, name));
+            };
+            change(&mut link.spec)?;
+            let wanted = Object::TableLink(link);
+            match current.replace(admin, &wanted, true).await {
+                // A removed link is still listed, and an apply would set it up again.
+                Ok(trial) if trial.result == "created" => Err(not_found(Kind::Links, name)),
+                _ => Ok(wanted),
+            }
+        };
+        let updated = update(admin, Kind::Links, name, false, derive).await;
+        updated
+            .map(drop)
+            .map_err(|failure| Failure { message: format!("link {name}: {}", failure.message), ..failure })
+    }
+
     /// Returns the watermark of the primary. During a switchover to this site, it returns the lowest of all sites.
     fn watermark_ms(&self) -> Option<u64> {
         let LinkProgress { peers, primary, .. } = &self.status;
@@ -249,9 +271,12 @@ fn conclude(done: usize, mut failures: Vec<Failure>) -> Outcome {
 
 async fn pause(selection: Selection, paused: bool) -> Outcome {
     let (admin, found) = selection.links(false).await?;
-    for mut link in found {
-        link.object.spec.paused = paused;
-        link.apply(&admin).await?;
+    for link in found {
+        let set_paused = |spec: &mut TableLinkSpec| {
+            spec.paused = paused;
+            Ok(())
+        };
+        link.edit(&admin, set_paused).await?;
         let spec = &link.object.spec;
         let verb = if paused { "no longer receives" } else { "receives" };
         output::line(format!("site {} {verb} the changes of table {}", spec.site, spec.table))?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use undb_backup::time_text;
 use undb_proto::v1::{self, LinkStage, change_link_request::Change};
 use undb_sdk::{Admin, Client};
-use undb_spec::{LinkMode, LinkPrimary, LinkProgress};
+use undb_spec::{LinkMode, LinkPrimary, LinkProgress, TableLinkSpec};
 use undb_types::{KeyRange, LinkRole};
 
 /// Writes pause for about as long as the new primary is behind.
@@ -101,8 +101,20 @@ pub async fn switch(args: SwitchArgs) -> Outcome {
 
 async fn name_primary(admin: &Admin, link: &mut Link, site: &str, how: LinkPrimary) -> Outcome<()> {
     let epoch = link.status.epoch + u32::from(link.status.primary != site);
-    link.object.spec.primary = LinkPrimary { site: site.into(), epoch, ..how };
-    link.apply(admin).await
+    let primary = LinkPrimary { site: site.into(), epoch, ..how };
+    let read = std::mem::replace(&mut link.object.spec.primary, primary.clone());
+    let set_primary = |spec: &mut TableLinkSpec| {
+        let other = std::mem::replace(&mut spec.primary, primary.clone());
+        if other == read || other == primary || other.epoch < epoch {
+            return Ok(());
+        }
+        let message = format!(
+            "another client has made site {} the primary meanwhile; check `undb get links`, and try again",
+            other.site
+        );
+        Err(Failure::new(Exit::Condition, message))
+    };
+    link.edit(admin, set_primary).await
 }
 
 /// Starts the failover of all tables at once, and then waits for each.
