@@ -87,7 +87,26 @@ pub async fn recreate(world: &World, round: &Round, rng: &mut StdRng) -> Result 
             format!("deleting table {name} has discarded a commit in table {other}")
         })?;
     }
-    delete(site, &other, true).await
+    delete(site, &other, true).await?;
+    undelete_older_table(world, round).await
+}
+
+/// Undeletes a table after a newer one has had its name. A client that has used the newer table must find the older one.
+async fn undelete_older_table(world: &World, round: &Round) -> Result {
+    let (site, name) = (&world.sites[round.site], format!("undeleted-{}", round.number));
+    let client = eventually("a client", async || Client::connect(site.options.clone()).await).await?;
+    for (value, purges) in [("older", false), ("newer", true)] {
+        create(world, round.site, &name).await?;
+        eventually("a write", async || client.table(&name).await?.put("record", value).await).await?;
+        delete(site, &name, purges).await?;
+    }
+    eventually("the undeletion", async || site.admin.undelete(&name).await).await?;
+    let read = async || client.table(&name).await?.get("record").await;
+    let record = eventually("a read of the undeleted table", read).await?;
+    ensure(record.as_ref().is_some_and(|record| record.value == "older"), || {
+        format!("the undeleted table {name} has the record {record:?}")
+    })?;
+    delete(site, &name, true).await
 }
 
 async fn create(world: &World, site: usize, name: &str) -> Result {
