@@ -80,7 +80,7 @@ def test_a_repair_overwrites_only_what_the_workstation_has_stored(sites: tuple[S
     assert (full.returncode, file.read_bytes()) == (11, b""), full.stderr
 
     assert b"kubectl undb link replay" in output(plugin(*repair(table, file), env=east))
-    assert json.loads(file.read_bytes())["value"].encode() == VALUE
+    assert json.loads(file.read_bytes().splitlines()[0])["value"].encode() == VALUE
     assert file.stat().st_mode & 0o777 == 0o600
 
     replay = ["link", "replay", "--timeout", "120", table]

@@ -299,10 +299,19 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
     let lines = std::fs::read_to_string(&saved).expect("saved");
     let lost: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert_eq!(
-        (lost.len(), &lost[0]["deleted"], &lost[1]["value"]),
-        (2, &json!(true), &json!("never replicated")),
+        (lost.len(), &lost[0]["deleted"], &lost[1]["value"], &lost[2]["repair"]),
+        (3, &json!(true), &json!("never replicated"), &json!("end")),
         "{lines}"
     );
+    for kept in 1..lost.len() {
+        let truncated: String = lines.split_inclusive('\n').take(kept).collect();
+        let refused = west.dev.run_fed(&["link", "replay", "t", "-"], truncated.as_bytes());
+        assert!(
+            refused.code == 6 && refused.stderr.contains("is incomplete"),
+            "{kept} lines: {}",
+            refused.stderr
+        );
+    }
     standby.put("after", "the repair").await.expect("written");
     await_equal(&[&east, &west], "t").await;
     await_phase(&west, "t", "Replicating", "");
@@ -460,8 +469,9 @@ async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
     await_phase(&west, "default", "Pending", "has records or tombstones");
     let saved = west.dir.path().join("lost.jsonl").display().to_string();
     west.dev.good(&["link", "repair", "default", "--from", "east", "--save", &saved]);
-    let lost: Value =
-        serde_json::from_str(&std::fs::read_to_string(&saved).expect("saved")).expect("one line");
+    let lines = std::fs::read_to_string(&saved).expect("saved");
+    assert_eq!(lines.lines().count(), 2, "one record and the end: {lines}");
+    let lost: Value = serde_json::from_str(lines.lines().next().expect("a line")).expect("JSON");
     assert_eq!((&lost["value"], &lost["written_here"]), (&json!("only here"), &json!(true)));
     assert_eq!(east.dev.run(&["kv", "get", "k"]).code, 1, "the write has reached the primary");
     await_equal(&[&east, &west], "default").await;

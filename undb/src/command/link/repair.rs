@@ -122,15 +122,17 @@ pub async fn repair(args: RepairArgs) -> Outcome {
     let (table, mut records, mut lost, mut is_graph) = (&args.sites.table, 0, 0, false);
     let mut maybe_lost = 0;
     let mut save = |replaced: &[Replaced]| {
+        let is_first = records == 0;
         for value in replaced {
             records += 1 + value.parts.len();
             lost += u64::from(value.lost_after.is_some() && !value.may_have_arrived);
             maybe_lost += u64::from(value.may_have_arrived);
             is_graph |= value.is_graph;
         }
-        file.append(&saved::encode(table, replaced)?)
+        file.append(&saved::encode(table, replaced, is_first)?)
     };
     let tally = comparison.repair(&mut save).await.map_err(|error| with_site(error, &args.from))?;
+    file.append(saved::END).map_err(|error| Failure::file(&file.path, &error))?;
     file.finish()?;
     let (path, program) = (file.path.display(), if args.on_workstation { "kubectl undb" } else { "undb" });
     let report = |text: String| {

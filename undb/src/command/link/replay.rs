@@ -55,7 +55,7 @@ pub struct Args {
     /// Also replace the keys that have changed at the primary; their newer values are lost
     #[arg(long)]
     overwrite: bool,
-    /// Replay each key on its own, even if that applies only a part of a transaction
+    /// Replay each key on its own, or an incomplete file, even if that applies only a part of a transaction
     #[arg(long)]
     accept_damage: bool,
     /// Write the values into this other table instead, where you can read them
@@ -121,6 +121,12 @@ pub async fn run(args: Args) -> Outcome {
             if value.is_complete() { incomplete.remove(&value.key) } else { incomplete.insert(value.key) };
     }
     let (name, path) = (&args.table, args.file.display());
+    if values.lacks_end && !args.accept_damage {
+        return Err(Failure::invalid(format!(
+            "{path} is incomplete, because it was truncated or its repair was interrupted; copy the file again, or repeat the \
+             repair with it. To replay only what it has, which can be a part of a transaction, add --accept-damage"
+        )));
+    }
     if count == 0 && values.of_other_tables > 0 {
         return Err(Failure::invalid(format!(
             "{path} has lost writes of other tables only; name the table that was repaired"

@@ -3,6 +3,9 @@
 //! The first line of a lost value has `table`, `seen` and `parts`, which is the number of the following lines that belong to it.
 //! Its `group` is shared by the values that are valid only together, and is 0 if those are unknown. Older files have no groups.
 //! Its lines have `maybe_lost` instead of `written_here` if it is unknown whether the other site had received it.
+//!
+//! The first record that a run of the repair saves has `"repair": "begin"`, and a finished run appends [`END`]. A file in which no
+//! end follows the last beginning is truncated, or its repair was interrupted. Files of version 0.1.2 have neither mark.
 
 use super::storage::Source;
 use crate::bytes_text::{from_base64, put_bytes};
@@ -18,11 +21,17 @@ use undb_redis::StoredValue;
 use undb_sdk::{Key, Record};
 use undb_types::stamp_time_ms;
 
-/// Returns the lines of some records.
-pub(super) fn encode(table: &str, replaced: &[Replaced]) -> io::Result<Vec<u8>> {
+/// The last line of a finished repair. Readers that do not know it skip it, because it is no lost write.
+pub(super) const END: &[u8] = b"{\"repair\":\"end\",\"written_here\":false}\n";
+
+/// Returns the lines of some records. `is_first` says that this run of the repair has saved nothing before them.
+pub(super) fn encode(table: &str, replaced: &[Replaced], is_first: bool) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
     for Replaced { key, record, parts, lost_after, group, may_have_arrived, is_graph } in replaced {
         let mut first = line(key, record.as_ref());
+        if is_first && out.is_empty() {
+            first.insert("repair".into(), "begin".into());
+        }
         if let Some(seen) = lost_after {
             let fields = [
                 ("table", json!(table)),
@@ -68,8 +77,16 @@ fn line(key: &Key, record: Option<&SiteRecord>) -> Map<String, Value> {
     object
 }
 
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum RunMark {
+    Begin,
+    End,
+}
+
 #[derive(Deserialize)]
 struct Line {
+    repair: Option<RunMark>,
     key: Option<String>,
     key_base64: Option<String>,
     sort_key: Option<String>,
@@ -122,6 +139,8 @@ pub(super) struct LostValues<'a> {
     pub cut_off: Vec<u64>,
     /// The number of lost values that belong to other tables.
     pub of_other_tables: u64,
+    /// A run of the repair has begun in the lines so far, and has not ended.
+    pub lacks_end: bool,
 }
 
 impl<'a> LostValues<'a> {
@@ -135,6 +154,7 @@ impl<'a> LostValues<'a> {
             open: None,
             cut_off: Vec::new(),
             of_other_tables: 0,
+            lacks_end: false,
         })
     }
 
@@ -194,8 +214,13 @@ impl<'a> LostValues<'a> {
             };
             let text = text.trim_start_matches('\u{feff}').trim();
             match serde_json::from_str::<Line>(text) {
-                Ok(line) if line.written_here || line.maybe_lost => return Ok(Some(line)),
-                Ok(_) => {}
+                Ok(line) => {
+                    self.lacks_end =
+                        line.repair.as_ref().map_or(self.lacks_end, |mark| *mark == RunMark::Begin);
+                    if line.written_here || line.maybe_lost {
+                        return Ok(Some(line));
+                    }
+                }
                 Err(error) if error.is_eof() => {
                     self.cut_off.extend((!text.is_empty()).then_some(self.number))
                 }
