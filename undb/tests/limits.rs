@@ -1,7 +1,7 @@
 //! Quotas and stale reads as a user meets them: the tool, Redis and HTTP.
 
 use crate::harness::shared::create_table;
-use crate::harness::{Dev, RedisClient, TempDev, connect, eventually, must, until};
+use crate::harness::{Dev, RedisClient, Site, TempDev, connect, eventually, must, until};
 use serde_json::json;
 use std::io::{Read, Write};
 use undb_sdk::{Commit, Mutation, Span};
@@ -105,4 +105,24 @@ async fn a_full_table_accepts_large_removals_and_frees_a_deleted_collection() {
     })
     .await;
     eventually("writes resume", async || redis.run(&push).await.map_err(|error| format!("{error:#}"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+async fn a_standby_at_its_own_quota_receives_removals() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let start = |name| Dev::start_at(&dir.path().join(name), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let (east, west) = (start("east"), start("west"));
+    let primary = must(Site::new("east", &east.api, &east.resp, dir.path()));
+    let standby = must(Site::new("west", &west.api, &west.resp, dir.path()));
+    must(primary.table("t", json!({"replication": {"factor": 1}, "changes": {}})).await);
+    let spec = json!({"replication": {"factor": 1}, "changes": {}, "quota": {"bytes": "8Ki"}});
+    must(standby.table("t", spec).await);
+    east.good(&["link", "add", "t", "--to", &west.api]);
+    let redis = must(primary.redis("t").await);
+    must(redis.run(&format!("RPUSH jobs{}", format!(" {}", "j".repeat(1000)).repeat(20))).await);
+    until("the standby is full", || west.good(&["describe", "table", "t"]).contains("state: Full"));
+    must(redis.run("LPOP jobs").await);
+    must(standby.catch_up("t").await);
+    must(standby.expect_copy_of("t", &primary).await);
 }

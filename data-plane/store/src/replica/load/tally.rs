@@ -115,8 +115,10 @@ impl Tally {
         self.ask.only_replaces = self.ask.overdraws && only_replaces(mutations_of(op));
         let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
             if matches!(op, Op::Write(write) if write.mutations.iter().all(is_replicated)) {
-                // The site at which these writes were made has applied the rate quotas.
-                return limits.admit(Ask { keys: 0, bytes: 0, ..self.ask }, Instant::now());
+                // The site at which these writes were made has applied the rate quotas. They may belong to a removal that it
+                // has accepted, and a link that stalls on them could not deliver the deletes that follow.
+                let ask = Ask { keys: 0, bytes: 0, overdraws: true, only_replaces: true, ..self.ask };
+                return limits.admit(ask, Instant::now());
             }
             each_key(op, |key, _| self.ask.is_hot |= limits.is_hot(key));
             limits.admit(self.ask, Instant::now())
