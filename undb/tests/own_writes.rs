@@ -148,6 +148,7 @@ async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     east.good(&["link", "add", "t", "--to", &west.api, "--active"]);
     let mut redis = Redis::connect(&west);
     until("the proxy has found the primary", || !redis.ask("INCR ready").starts_with('-'));
+    until("the first copy is complete", || redis.ask("EXISTS ready absent") == "1");
     commands_apply_in_order(&west, "live");
 
     tokio::try_join!(primary.pause("t"), secondary.pause("t"))?;
@@ -178,6 +179,8 @@ async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     tokio::try_join!(primary.pause("t"), secondary.pause("t"))?;
     assert_eq!(redis.ask("INCR c; INCR d; MGET c d"), "2; 1; 2,1");
     drop(east);
+    // The link's process takes over the marks again, and cannot reach the primary.
+    secondary.good("link resume t").await?;
     let local = "SET d 5; GET d; SET e 1 EX 1000; SETEX f 1000 2; DEL e; DEL b; MGET e f http";
     assert_eq!(redis.ask(local), "OK; 5; OK; OK; 1; 1; nil,2,11");
     let wide = "MSET p 1 q 2 r 3 s 4 t 5 u 6; DEL p q r s t; MGET t u; EXISTS p q r s t u";

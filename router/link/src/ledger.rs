@@ -20,7 +20,7 @@
 //! ## Whole reads and restores
 //!
 //! A link process sets a bit in the sequence of a mark after its first complete group, and a claim clears it. Shards
-//! therefore report no state during a copy or a repair.
+//! therefore report no state during a copy or a repair. A process that continues the same history sets the bit again at once.
 //!
 //! Before a backup follower saves a file, it asks all shards twice, and records their latest changes if the states are equal.
 //! A restore with `--as-received` ends at the last such positions before its time.
@@ -118,6 +118,13 @@ impl Ledger {
     /// Takes over the record from any other process.
     pub async fn open(site: &Site, linked: Arc<Linked>, table: Table, other: &LinkRecord) -> Result<Self> {
         let (peer, peer_joined_ms) = (other.site as u8, other.joined_ms);
+        let is_vouched_for = |marks: &LinkMarks| {
+            marks
+                .sites
+                .get(&peer)
+                .is_some_and(|mark| mark.writer != 0 && mark.sequence & LinkMark::COUNTS_GROUPS != 0)
+        };
+        let was_whole = table.link_marks().await?.iter().all(is_vouched_for);
         let update = claim(&table, peer, linked.record.fence, peer_joined_ms).await?;
         let mut ledger = Self {
             linked,
@@ -130,6 +137,12 @@ impl Ledger {
             is_unsettled: false,
         };
         ledger.read_marks().await?;
+        // The same history continues, so whole reads need not wait for the other site, which may be unreachable.
+        if was_whole && ledger.linked.is_ready() && ledger.watermark_ms() > 0 && !ledger.is_unsettled {
+            ledger.update.mark.sequence |= LinkMark::COUNTS_GROUPS;
+            let update = ledger.next_update(None, false);
+            ledger.table.mark_shards(ledger.table.shard_ranges(), &update).await?;
+        }
         if ledger.reached.is_none() && ledger.linked.record.recovered_ms == 0 {
             let bookmark = bookmarks::load(site, &ledger.linked, peer).await?;
             let LinkBookmark { cursor, watermark_ms, broken, .. } =

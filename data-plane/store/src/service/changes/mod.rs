@@ -133,7 +133,9 @@ impl ChangeBoundsReader {
             open.locks.await_none_below(tracking.clock.saturating_add(1), deadline).await?;
             tracking = open.machine.shard().tracking().unwrap_or_default();
         }
-        let settled_state = asked.wants_settled_state.then(|| settled_state(open, &range)).transpose();
+        let is_one_key = range.end.strip_suffix(&[0]) == Some(&range.start[..]);
+        let settled_state =
+            asked.wants_settled_state.then(|| settled_state(open, &range, is_one_key)).transpose();
         Ok(v1::ChangeBounds {
             settled_state: settled_state.map_err(|error| self.repair.shard_failed(replica, error))?.flatten(),
             closed_cut: asked.close_cut,
@@ -208,11 +210,13 @@ impl ChangeFeeds {
     }
 }
 
-/// Returns `None` while the shard may hold a part of a transaction, of this site or of another.
-fn settled_state(open: &Open, range: &KeyRange) -> Result<Option<u64>, ShardError> {
+/// Returns `None` while the shard may hold a part of a transaction, of this site or of another. A whole read asks about one key.
+/// At a secondary site it compares its records to exclude that site's own transactions, so locks on other keys do not delay it.
+fn settled_state(open: &Open, range: &KeyRange, is_one_key: bool) -> Result<Option<u64>, ShardError> {
     let shard = open.machine.shard();
     // IMPORTANT: the locks before the latest change, which then covers a transaction that has just finished.
-    let has_locks = shard.resolved().oldest_receipt.is_some();
+    let ignores_locks = is_one_key && shard.link().access == undb_types::SiteAccess::ActiveSecondary;
+    let has_locks = !ignores_locks && shard.resolved().oldest_receipt.is_some();
     let marks = LinkMarks::decode(&shard.link_marks(range)?).filter(|_| !has_locks);
     Ok(marks.and_then(|marks| marks.settled_state(shard.link(), shard.latest_change())))
 }
