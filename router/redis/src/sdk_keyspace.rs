@@ -76,7 +76,7 @@ impl Keyspace for Table {
 
     fn pin(&self, keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
         Box::pin(async move {
-            if self.is_at_secondary_site() {
+            if self.at_serving_site().is_at_secondary_site() {
                 return Err(Failure::CANNOT_PIN);
             }
             let hurried = self.clone().with_deadline(Some(Instant::now() + PINNED_WITHIN));

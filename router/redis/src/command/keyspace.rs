@@ -176,15 +176,19 @@ pub async fn hscan(cx: Context, args: Vec<Bytes>) -> Outcome {
 }
 
 /// Reads the first page of a walk over all keys, and returns it with the context for the others. A walk of several pages reads a
-/// snapshot, unless the table's engine or site keeps none. A transaction checks its keys itself.
+/// snapshot, which only the primary site keeps. A transaction checks its keys itself.
 async fn begin_walk(cx: Context) -> Result<(Context, Walked), Failure> {
     let first = walk(&cx, None, SCAN_COUNT_MAX).await?;
     if first.1.is_none() || cx.is_staged() {
         return Ok((cx, first));
     }
-    match Box::pin(cx.pinned(&[])).await {
+    let at_primary = cx.at_primary_if(true);
+    match Box::pin(at_primary.pinned(&[])).await {
         Ok(pinned) => walk(&pinned, None, SCAN_COUNT_MAX).await.map(|first| (pinned, first)),
-        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Ok((cx, first)),
+        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Err(Failure::new(
+            "ERR KEYS and DBSIZE need a snapshot of this table, which is not possible on the sled engine, or at a secondary site \
+             whose proxy lacks the setting `sites`; use SCAN, whose pages are read at different moments",
+        )),
         Err(failure) => Err(failure),
     }
 }

@@ -80,5 +80,7 @@ async fn keys_and_dbsize_read_one_moment_of_a_table_with_several_pages() {
             if line == "DBSIZE" { Reply::Int(10_001) } else { Reply::Array(vec![Reply::text("z-moved")]) };
         assert_eq!(call(context(&client), line).await, Ok(expected));
         assert_eq!(client.memory.len(), 10_002, "the table was changed during the read");
+        client.memory.keeps_snapshots.store(false, Relaxed);
+        assert!(call(context(&client), line).await.is_err_and(|failure| failure.0.contains("use SCAN")));
     }
 }
