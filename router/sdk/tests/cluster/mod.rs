@@ -73,7 +73,7 @@ pub struct World {
     /// What the router says; `None`: the same as `shards`.
     pub stale_route: Option<Vec<v1::Shard>>,
     pub applies: u64,
-    /// Leaders grant a turn at the second request, and note here what they are asked. `None` means that they know no turns.
+    /// Leaders grant a turn at the second request, and note here what they are asked. `None` means that they grant none.
     pub turn_log: Option<Vec<&'static str>>,
     pub transactions: transactions::Transactions,
     pub requests: Vec<u64>,
