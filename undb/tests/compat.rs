@@ -55,8 +55,14 @@ impl Endpoints {
     }
 }
 
-/// Returns the name and archive of the fixture of each release, and of the formats that no release had yet.
+/// Returns the name and archive of the fixture of each release. With `UNDB_LONG`, it returns all fixtures.
 fn fixtures() -> Vec<(String, PathBuf)> {
+    let is_long = std::env::var_os("UNDB_LONG").is_some();
+    all_fixtures().into_iter().filter(|(name, _)| is_long || !name.starts_with("level-")).collect()
+}
+
+/// Also returns the fixtures of builds that were not a release.
+fn all_fixtures() -> Vec<(String, PathBuf)> {
     let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../compat")).expect("compat/");
     let fixture = |path: PathBuf| {
         let name = path.file_name()?.to_str()?.to_owned();
@@ -164,7 +170,7 @@ fn assert_same_records(cluster: &Endpoints, release: &str, fixture: &Path, ignor
 
 #[test]
 fn the_data_directory_of_each_release_opens_with_every_record() {
-    for (release, archive) in fixtures() {
+    for (release, archive) in all_fixtures() {
         let fixture = unpack(&archive);
         let data = fixture.path().join("data");
         let dev = Dev::start(&data);
