@@ -194,6 +194,12 @@ async fn a_cluster_moves_from_one_token_to_two_without_a_failed_request() {
             names.iter().map(|name| cluster.dir().join(format!("{name}.toml"))).collect();
         let check_files = || check(&configs.iter().filter_map(|path| path.to_str()).collect::<Vec<_>>());
         assert_eq!(check_files().code, 6);
+        let unknown = format!("admin_token_file = {:?}\n", files.write("unknown", "token-of-nobody"));
+        let skipped_steps = files.write("control.toml", &(client_setting.clone() + &unknown));
+        let (endpoint, token_file) = (cluster.endpoint().to_owned(), files.file("token_file"));
+        let ran =
+            undb(&["upgrade", "check", &skipped_steps, "--endpoint", &endpoint, "--token-file", &token_file]);
+        assert!(ran.code == 6 && ran.says("does not accept the first token"), "{}{}", ran.text(), ran.stderr);
         for (name, config) in names.iter().zip(&configs).filter(|_| release.is_some()) {
             must(std::fs::write(config, admin_setting.clone() + &must(std::fs::read_to_string(config))));
             must(must(cluster.process(name)).stop().await);

@@ -180,10 +180,12 @@ fn count_guess(peer: Option<&Peer>) {
 
 const TOKENS_REFUSED: &str = "undb_rpc_tokens_refused_total";
 const SHARED_TOKEN: &str = "accepts the client token from administrators too, so applications can delete \
-                            tables; remove that token from admin_token_file";
+                            tables; make another token the first line on every machine, and then remove that \
+                            token from admin_token_file";
 const FOR_ADMINISTRATORS: &str = "the client token gives access to tables only; for this call, pass the \
                                   administrators' token (the servers' admin_token_file, or DIR/admin-token of \
-                                  `undb dev`) with --token-file FILE or UNDB_TOKEN";
+                                  `undb dev`) with --token-file FILE or UNDB_TOKEN. A proxy accepts only the token of a \
+                                  user with the role admin";
 const GUESSING: &str = "too many invalid tokens were sent on this connection; reconnect with a valid token";
 const NEEDS_CERTIFICATE: &str = "this service requires a client certificate signed by the cluster's CA; \
                                  set cert_file and key_file in the caller's [tls] section (undb: \

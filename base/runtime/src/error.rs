@@ -23,7 +23,8 @@ pub enum RuntimeError {
     /// A role has one token instead of two.
     #[error(
         "{problem}, so applications would have the administrators' rights; give token_file and \
-         admin_token_file different tokens (docs/operate/tls-and-tokens.md)"
+         admin_token_file different tokens; in a running cluster, follow \
+         docs/operate/upgrades/from-0.1.2.md#move-from-one-token-to-two, or its processes refuse each other"
     )]
     OneToken { problem: &'static str },
     /// A TLS setting is on, but the role has no certificate.

@@ -12,6 +12,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use clap::ValueEnum;
 use std::path::PathBuf;
+use undb_sdk::ErrorCode;
 use undb_types::MIN_SERVING_LEVEL;
 
 const EXAMPLES: &str = "\
@@ -72,7 +73,7 @@ pub async fn run(Command::Check(args): Command) -> Outcome {
     }
     output::line(BACKUPS)?;
     if !args.offline {
-        let changes = cluster_changes(&args.connect).await.map_err(|failure| {
+        let changes = cluster_changes(&args).await.map_err(|failure| {
             let message = format!("the cluster was not checked (--offline skips it): {}", failure.message);
             Failure::new(failure.exit, message)
         })?;
@@ -128,7 +129,30 @@ fn changed_meanings(settings: &Settings) -> Vec<String> {
     changes
 }
 
-async fn cluster_changes(connect: &Connect) -> Outcome<Vec<String>> {
+/// Returns the files whose role would send an admin token that the running processes do not accept.
+async fn refused_admin_tokens(args: &CheckArgs) -> Outcome<Vec<String>> {
+    let mut changes = Vec::new();
+    for (role, path) in &args.files {
+        let settings = Settings::load(*role, path, Some(&mut |_: &str, _: usize| {})).ok();
+        let Some(file) = settings.as_ref().and_then(|settings| settings.token_files().1) else { continue };
+        let mut options = args.connect.options()?.token(undb_runtime::read_token_file(file).ok());
+        options.token_file = None;
+        let answer = undb_sdk::Admin::new(&options)?.status().await;
+        if answer.is_err_and(|error| {
+            matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+        }) {
+            changes.push(format!(
+                "it does not accept the first token in the admin_token_file of {}, so a restarted process could not join \
+                 it; follow docs/operate/upgrades/from-0.1.2.md#move-from-one-token-to-two",
+                path.display()
+            ));
+        }
+    }
+    Ok(changes)
+}
+
+async fn cluster_changes(args: &CheckArgs) -> Outcome<Vec<String>> {
+    let connect = &args.connect;
     let (admin, mut changes) = (connect.admin()?, Vec::new());
     let level = admin.status().await?.level;
     if level < MIN_SERVING_LEVEL {
@@ -137,6 +161,7 @@ async fn cluster_changes(connect: &Connect) -> Outcome<Vec<String>> {
              0.1.2 and finalize, or stop all processes for the upgrade"
         ));
     }
+    changes.extend(refused_admin_tokens(args).await?);
     let mut anonymous = connect.options()?.token(None);
     anonymous.token_file = None;
     // Only a cluster without tokens answers a caller that has none.

@@ -100,18 +100,27 @@ impl Settings {
 
     /// Reads the role's tokens. A proxy has only the client token, and a planner or a link process only the admin token.
     pub fn tokens(&self) -> Result<RoleTokens, RuntimeError> {
+        if let Self::Store(config) = self {
+            return config.tokens();
+        }
+        let (client, admin) = self.token_files();
+        RoleTokens::open(client, admin)
+    }
+
+    /// Returns the role's `token_file` and `admin_token_file`.
+    pub fn token_files(&self) -> (Option<&Path>, Option<&Path>) {
         let (client, admin) = match self {
             Self::Meta(c) => (&c.token_file, &c.admin_token_file),
             Self::Control(c) => (&c.token_file, &c.admin_token_file),
             Self::Router(c) => (&c.token_file, &c.admin_token_file),
             Self::Access(c) => (&c.token_file, &c.admin_token_file),
-            Self::Store(c) => return c.tokens(),
+            Self::Store(c) => (&c.token_file, &c.admin_token_file),
             Self::Proxy(c) => (&c.token_file, &None),
             Self::Graph(c) => (&c.token_file, &None),
             Self::Planner(c) => (&None, &c.admin_token_file),
             Self::Link(c) => (&None, &c.admin_token_file),
         };
-        RoleTokens::open(client.as_deref(), admin.as_deref())
+        (client.as_deref(), admin.as_deref())
     }
 
     /// Runs the checks of the role's start that bind no port and open no data, and returns all that fail.
