@@ -86,6 +86,8 @@ struct GraphArgs {
 
 /// Imports records or a graph.
 pub async fn run(args: Args) -> Outcome {
+    // Rejected rows and sorted runs are the user's data.
+    undb_runtime::make_files_private();
     match args.model {
         Some(Model::Graph(args)) => {
             let cluster = args.connect.options()?;

@@ -38,7 +38,7 @@ impl Destination {
             }
             Ok(_) if !may_replace => return Err(io::ErrorKind::AlreadyExists.into()),
             Ok(found) => (path.canonicalize()?, found.permissions().mode()),
-            Err(_) => (path.to_owned(), 0o666),
+            Err(_) => (path.to_owned(), 0o600),
         };
         let prefix = format!("{:.50}.", target.file_name().unwrap_or_default().to_string_lossy());
         let (file, temporary) = tempfile::Builder::new()
@@ -98,6 +98,11 @@ mod tests {
         let first = begin("first", false).expect("begun");
         assert!(!path.exists());
         first.complete().expect("completed");
+        assert_eq!(
+            path.metadata().expect("it exists").permissions().mode() & 0o077,
+            0,
+            "only its owner reads it"
+        );
         assert_eq!(
             begin("second", false).err().map(|error| error.kind()),
             Some(io::ErrorKind::AlreadyExists)

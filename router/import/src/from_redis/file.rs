@@ -92,7 +92,7 @@ fn failure(path: &Path, error: undb_rdb::Error) -> Failure {
             "take a new snapshot with `redis-cli --rdb FILE`, or import from the running server, which rejects only that key",
         ),
         Problem::NotRdb | Problem::Truncated | Problem::Checksum | Problem::Corrupt(_) => {
-            (FailureKind::Invalid, "take a new snapshot with `redis-cli --rdb FILE`")
+            (FailureKind::Invalid, "take a new snapshot with `redis-cli --rdb FILE`, or repeat the export")
         }
         Problem::AppendOnly => (
             FailureKind::Unsupported,
