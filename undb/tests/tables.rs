@@ -71,7 +71,10 @@ fn deleted_tables_are_listed_until_they_are_purged() {
     dev.good(&["create", "table", NAME, "--replicas", "1"]);
     dev.good(&["kv", "put", "--table", NAME, "key", &"v".repeat(4096)]);
     dev.good(&["delete", "table", NAME]);
+    let erased = dev.run(&["delete", "table", NAME, "--now"]);
+    assert!(erased.code == 5 && erased.says("is still retained"), "{}", erased.stderr);
     dev.good(&["create", "table", NAME, "--replicas", "1"]);
+    assert!(dev.run(&["undelete", "table", NAME]).says(&format!("`undb delete table {NAME} --now`")));
     until("the size", || get("deletedtables", NAME)["status"]["liveBytes"].as_u64() >= Some(4096));
     let purge_ms = get("deletedtables", NAME)["status"]["purgeAfterMs"].as_u64().expect("a time");
     for args in [&["get", "tables"][..], &["describe", "table", NAME]] {

@@ -172,7 +172,8 @@ impl State {
                 return unchanged(table_result(live));
             }
             let message = format!(
-                "table {} already exists; undelete needs the name to be free, and brings back only the table that was deleted last",
+                "table {0} already exists, and undelete needs its name; export what you need from it, purge it with \
+                 `undb delete table {0} --now`, and try again. Without --now, undelete would bring that table back instead",
                 op.name
             );
             return Err(Reject::new(ErrorCode::AlreadyExists, message));

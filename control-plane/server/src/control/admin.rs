@@ -1,6 +1,6 @@
 //! What people and the operator ask for: objects in, objects out.
 
-use super::deleted::DeletedTables;
+use super::deleted::{DeletedTables, is_retained};
 use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
@@ -306,6 +306,17 @@ impl Control {
             }
             _ if request.kept => kept,
             (0, Some(live)) => vec![live.table_id],
+            // A script that erases data must not see a success while that data is retained.
+            (0, None)
+                if request.now
+                    && state.tables().any(|t| t.name == *name && is_retained(t, self.now().wall_ms)) =>
+            {
+                let message = format!(
+                    "table {name} is deleted already, and its data is still retained; `undb delete table {name} --now \
+                     --kept` purges it"
+                );
+                return Err(wire_error(ErrorCode::TableNotFound, message));
+            }
             (0, None) if !kept.is_empty() => {
                 return Ok(format!(
                     "table {name} is deleted already; `undb delete table {name} --now --kept` removes its \
@@ -394,11 +405,19 @@ impl Control {
             state.check_route_can_return(deleted)?;
         }
         let deleted = state.deleted_table(&name).map(|table| table.table_id);
+        let has_older = state.tables().any(|table| {
+            table.name == name && Some(table.table_id) != deleted && is_retained(table, self.now().wall_ms)
+        });
         let op = Op::UndeleteTable(v1::UndeleteTable { name: name.clone() });
         let result = self.0.meta.propose(epoch, op).await?;
         self.0.reports.stirred.notify_one();
         // Metadata answers the same to one who asks again and to one who had no need to.
         Ok(match deleted == result.table.map(|table| table.table_id) {
+            true if has_older => {
+                format!(
+                    "table {name} is back; an older table of that name remains in `undb get deletedtables`"
+                )
+            }
             true => format!("table {name} is back"),
             false => format!("table {name} is not deleted; there was nothing to do"),
         })

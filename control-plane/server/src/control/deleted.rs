@@ -7,6 +7,11 @@ use undb_meta::plan::{View, size};
 use undb_proto::v1::{self, TableState};
 use undb_types::counted;
 
+/// Returns true if a table is deleted, and its purge is not due.
+pub(super) fn is_retained(table: &v1::TableRecord, now_ms: u64) -> bool {
+    table.state() == TableState::TableDeleted && !table.purging && table.purge_after_ms > now_ms
+}
+
 /// The deleted tables of a cluster, with their sizes.
 pub(super) struct DeletedTables<'a>(Vec<DeletedTable<'a>>);
 
@@ -34,9 +39,9 @@ impl<'a> DeletedTables<'a> {
     /// Returns one object for each table. Of one name, the table that `undb undelete` restores comes last.
     pub fn objects(&self, now_ms: u64) -> Vec<Value> {
         let shown = |&DeletedTable { record, keys, bytes }: &DeletedTable<'_>| {
-            let is_purging = record.purging || record.purge_after_ms <= now_ms;
             let status = json!({
-                "state": if is_purging { "Purging" } else { "Retained" }, "tableId": record.table_id,
+                "state": if is_retained(record, now_ms) { "Retained" } else { "Purging" },
+                "tableId": record.table_id,
                 "liveKeys": keys, "liveBytes": bytes,
                 "deletedAtMs": record.deleted_at_ms, "purgeAfterMs": record.purge_after_ms,
             });
