@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const WAIT: Duration = Duration::from_secs(60);
+/// The kubelet can take 90 seconds to copy a changed annotation into the file.
+const WAIT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The first word of the file, as soon as there is one. A store that begins without its zone would be
