@@ -252,6 +252,7 @@ fn http_writes_and_answers_each_kind_of_question() {
         ("cypher", json!({"query": "CREATE ()", "read_only": true}), 400, "is read-only"),
         ("write", json!({"vertices": [{"id": 7}, {"id": 7, "labels": ["A"]}]}), 400, "7 is listed twice"),
         ("write", json!({"edges": [edge(json!(7), 8, 1), edge(json!(7), 8, 2)]}), 400, "its own rank"),
+        ("vertices", json!({"ids": ["ada"], "budget": {"time_ms": 0}}), 422, "budget of time"),
         ("walk", json!({}), 404, "this proxy serves"),
     ];
     for (what, body, status, words) in wrong {
