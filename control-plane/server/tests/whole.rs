@@ -553,10 +553,10 @@ async fn a_repeated_delete_now_keeps_the_older_table_of_that_name() {
     eventually("the table", || created(client.clone())).await;
     client.delete(delete(false, false)).await.expect("an answer");
     created(client.clone()).await.expect("a new one");
-    for _ in 0..2 {
-        let gone = client.delete(delete(true, false)).await.expect("an answer").into_inner();
-        assert_eq!(gone.error, None);
-    }
+    let gone = client.delete(delete(true, false)).await.expect("an answer").into_inner();
+    assert_eq!(gone.error, None);
+    let repeated = client.delete(delete(true, false)).await.expect("an answer").into_inner();
+    assert!(repeated.error.as_ref().is_some_and(|e| e.message.contains("is still retained")), "{repeated:?}");
     // The second one had no replicas, so it is gone at once; the first one comes back.
     eventually("only the kept one is left", || {
         let mut client = client.clone();
