@@ -4,22 +4,54 @@
 //! the metrics. So does a test that sends very large requests, or many Redis commands that it cannot repeat: a proxy allows a
 //! command ten seconds, which the other tests can use up on a busy machine. Leaders can move at any time here, because other
 //! tests create tables.
+//!
+//! A cluster runs only while a test uses it. If a busy machine delays its heartbeats, all its shards hold elections at once, and
+//! with hundreds of shards those do not end before the machine has CPU to spare.
 
 use super::{Dev, Poll, connect, must};
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::process::Child;
-use std::sync::LazyLock;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use undb_sdk::{Client, Table};
 
-/// Starts the cluster at its first use. It is killed when this program exits.
+/// A cluster that is started on demand, and killed when the last thread that has used it ends. Each test has its own thread.
+pub struct SharedCluster(Mutex<Weak<Running>>);
+
+struct Running {
+    dev: &'static Dev,
+    /// Dropping it kills the cluster.
+    _tie: Child,
+}
+
+impl SharedCluster {
+    pub const fn new() -> Self {
+        Self(Mutex::new(Weak::new()))
+    }
+
+    /// Returns the cluster. A test must call this on its own thread before it does so on another.
+    pub fn dev(&self) -> &'static Dev {
+        thread_local! {
+            static USED: RefCell<Vec<Arc<Running>>> = const { RefCell::new(Vec::new()) };
+        }
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = current.upgrade().unwrap_or_else(|| {
+            let dir = tempfile::tempdir().expect("temp dir").keep();
+            let mut dev = Dev::start(&dir.join("data"));
+            let tie = dev.tie_to_process(&dir);
+            Arc::new(Running { dev: Box::leak(Box::new(dev)), _tie: tie })
+        });
+        *current = Arc::downgrade(&running);
+        let dev = running.dev;
+        USED.with_borrow_mut(|used| used.push(running));
+        dev
+    }
+}
+
+/// Returns the cluster of all tests but the graphs'.
 pub fn dev() -> &'static Dev {
-    static DEV: LazyLock<(Dev, Child)> = LazyLock::new(|| {
-        let dir = tempfile::tempdir().expect("temp dir").keep();
-        let mut dev = Dev::start(&dir.join("data"));
-        let tie = dev.tie_to_process(&dir);
-        (dev, tie)
-    });
-    &DEV.0
+    static CLUSTER: SharedCluster = SharedCluster::new();
+    CLUSTER.dev()
 }
 
 /// Returns a new client, because a client lives no longer than the runtime of its test.
