@@ -7,15 +7,15 @@ use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 use undb_graph::{GraphTable, Settings};
 use undb_graph_model::{Vertex, VertexId};
-use undb_sdk::{ErrorCode, Span};
+use undb_sdk::{Client, ErrorCode, Span};
 
-/// Deletes a table of the shared cluster, and creates another with its name.
-pub async fn replace_table(name: &str) {
-    let client = shared::client().await;
+/// Deletes a table, and creates another with its name.
+pub async fn replace_table(client: Client, name: &str) {
+    let spec = serde_json::json!({"partitioning": {"type": "hash", "shards": 1}});
     let old_id = must(client.table(name).await).id();
     must(client.delete_table(name).await);
     let poll = Poll::new("the route of the new table");
-    while shared::table(name, 1).await.id() == old_id {
+    while shared::create_table(&client, name, spec.clone()).await.id() == old_id {
         must(poll.pause("the router has the old table").await);
     }
 }
@@ -57,7 +57,7 @@ async fn a_read_of_a_replaced_table_is_complete_or_fails() {
         child.stdout.as_mut().expect("piped").read_exact(&mut [0]).expect("output");
         (args, child, whole.lines().count())
     });
-    replace_table(TABLE).await;
+    replace_table(shared::client().await, TABLE).await;
     for (args, child, line_count) in readers {
         let output = child.wait_with_output().expect("it ends");
         let text = String::from_utf8_lossy(&output.stdout);
@@ -79,7 +79,7 @@ async fn a_selection_does_not_continue_in_a_new_table() {
     // This reads all of the key's own range, so the next page comes from the search for its tag.
     must(scan.next_page().await);
     let old_id = table.id();
-    replace_table(TABLE).await;
+    replace_table(shared::client().await, TABLE).await;
     let poll = Poll::new("the handle to notice the deletion or the new table");
     let is_deleted = |error: undb_sdk::Error| error.code() == ErrorCode::TableNotFound;
     while !table.get("a").await.is_err_and(is_deleted) && table.id() == old_id {
@@ -101,7 +101,7 @@ async fn an_import_into_a_replaced_table_fails() {
     let mut stdin = child.stdin.take().expect("piped");
     stdin.write_all(rows.as_bytes()).expect("the import reads");
     until("the first batch is written", has_rows);
-    replace_table(TABLE).await;
+    replace_table(shared::client().await, TABLE).await;
     until("the import stops, or reaches the new table", || {
         stdin.write_all(rows.as_bytes()).is_err() || has_rows()
     });

@@ -196,7 +196,7 @@ async fn the_checkpoint_of_a_replaced_table_is_not_resumed() {
     world::graph(TABLE, Settings::default()).await;
     let dir = files(["1,1\n".to_owned()].into_iter(), ["1,2,0,1\n".to_owned()].into_iter());
     assert_eq!(import(dir.path(), TABLE, &["--mapping", "m.yaml", "--check-endpoints"]).code, 6);
-    crate::files::replace_table(TABLE).await;
+    crate::files::replace_table(world::client().await, TABLE).await;
     let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml", "--create-endpoints"]);
     assert!(ran.code == 0 && ran.says("starting from the first row"), "{ran}");
     assert_eq!(open(TABLE).await.ids(Some("V"), 10).await.expect("read"), [VertexId::Int(1)]);

@@ -44,6 +44,8 @@ async fn entries_of_a_dead_commit_are_removed_and_those_of_a_live_one_stay() {
             } else {
                 let (repaired, committed) = tokio::join!(graph.repair(), owner.wake());
                 assert_eq!((repaired.map(drop), committed), (Ok(()), Ok(())), "step {step}");
+                // The repair may have written an entry again that the commit had just removed, but has removed no live one.
+                assert_eq!(graph.repair().await.expect("repaired").entries_added, 0, "step {step}");
             }
             let records = Records::whole(&graph).await;
             assert_eq!(records.entries.len(), 3 * records.content.0.len(), "step {step}");
