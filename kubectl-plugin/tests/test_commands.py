@@ -73,7 +73,7 @@ def reference() -> dict[str, str]:
 def test_every_path_in_the_reference_is_sent_or_refused() -> None:
     checked = 0
     for name, text in reference().items():
-        if name.startswith(("inspect", "key")):
+        if name.startswith(("inspect", "key", "upgrade")):
             name = name.split()[0]
         assert commands.parse(name.split()).name == name, "add its group to GROUPS"
         if name == "backup list":
