@@ -258,6 +258,8 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
 
     // The standby misses two writes, and then the primary is lost.
     await_equal(&[&east, &west], "t").await;
+    let tried = west.dev.good(&["set", "link", "t", "paused=true", "--dry-run"]);
+    assert!(tried.contains("configured (dry run)"), "{tried}");
     west.dev.good(&["link", "pause", "t"]);
     await_phase(&west, "t", "Paused", "");
     table.put("lost", "never replicated").await.expect("written");

@@ -143,13 +143,12 @@ impl Link {
             let Some(Object::TableLink(mut link)) = current.object.clone() else {
                 return Err(not_found(Kind::Links, name));
             };
-            change(&mut link.spec)?;
-            let wanted = Object::TableLink(link);
-            match current.replace(admin, &wanted, true).await {
-                // A removed link is still listed, and an apply would set it up again.
-                Ok(trial) if trial.result == "created" => Err(not_found(Kind::Links, name)),
-                _ => Ok(wanted),
+            // A removed link is still listed, and an apply would set it up again.
+            if links(admin, name).await?.iter().any(Link::is_removed) {
+                return Err(not_found(Kind::Links, name));
             }
+            change(&mut link.spec)?;
+            Ok(Object::TableLink(link))
         };
         let updated = update(admin, Kind::Links, name, false, derive).await;
         updated

@@ -144,8 +144,11 @@ impl Control {
         let request =
             v1::ChangeLinkRequest { table_id: table.table_id, fence: 0, change: Some(Change::Put(put)) };
         if dry_run {
-            State::clone(&state)
-                .apply(v1::MetaCommand { op: Some(Op::ChangeLink(request)), ..Default::default() })?;
+            State::clone(&state).apply(v1::MetaCommand {
+                op: Some(Op::ChangeLink(request)),
+                control_lease: epoch,
+                ..Default::default()
+            })?;
         } else {
             self.propose_link(epoch, request).await?;
         }
