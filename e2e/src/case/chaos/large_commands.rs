@@ -275,8 +275,17 @@ pub async fn run(world: &World, is_full: bool) -> Result {
 
     // Once their values are deleted, all remaining parts must be known to the collector.
     let client = RedisClient::connect(&site.redis_address(), NAME).await?;
-    for key in client.query::<Vec<String>>("KEYS *").await? {
-        client.run(&format!("DEL {key}")).await?;
+    // KEYS needs a snapshot, which the engine sled does not keep.
+    let mut cursor = "0".to_owned();
+    loop {
+        let (next, keys): (String, Vec<String>) = client.query(&format!("SCAN {cursor} COUNT 1000")).await?;
+        for key in keys {
+            client.run(&format!("DEL {key}")).await?;
+        }
+        if next == "0" {
+            break;
+        }
+        cursor = next;
     }
     let left = redis_parts::check(&table, Span::All).await?;
     world.journal.note(format_args!(
