@@ -52,6 +52,11 @@ impl Dev {
         let (api, resp, http, scratch) = (api?, resp?, http?, temp_dir(None)?);
         command.arg("--dir").arg(dir.unwrap_or(&scratch.path().join("data")));
         command.args(["--api", &api, "--resp", &resp, "--http", &http]);
+        // Other sites store the address of the link process. A port that `undb dev` has chosen is reserved only while it runs.
+        let has_link_address = dir.is_some_and(|dir| dir.join("link-address").exists());
+        if !has_link_address && command.get_args().all(|arg| arg != "--link") {
+            command.args(["--link", &unused_address()?]);
+        }
         let mut process = Process::from_command("dev", command, scratch.path(), Ready::Http(http));
         process.start()?;
         let (ready, log) = (process.wait_for_line("ready: ")?, process.log());

@@ -1,7 +1,7 @@
 //! Links between two `undb dev`, as a person sets them up. `e2e/run sites` has the long histories with faults.
 
 use crate::backup::world::{FAR_MS, PATIENCE, World, key, put};
-use crate::harness::{Dev, Ran, undb, until};
+use crate::harness::{Dev, Poll, Ran, must, undb, until};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -57,10 +57,12 @@ fn link(world: &World, name: &str) -> Value {
 }
 
 fn await_phase(world: &World, name: &str, phase: &str, words: &str) {
-    until(&format!("link {name} is {phase}: {words}"), || {
-        let status = &link(world, name)["status"];
-        status["phase"] == phase && status["reason"].as_str().is_some_and(|reason| reason.contains(words))
-    });
+    let poll = Poll::new(format!("link {name} to be {phase}: {words}")).every(Duration::from_millis(100));
+    must(poll.run_blocking(|| {
+        let status = link(world, name)["status"].take();
+        let has_words = status["reason"].as_str().is_some_and(|reason| reason.contains(words));
+        if status["phase"] == phase && has_words { Ok(()) } else { Err(status) }
+    }));
 }
 
 async fn await_equal(sites: &[&World; 2], table: &str) {
