@@ -3828,6 +3828,9 @@ pub struct ListReplicasResponse {
     pub shard_id: u64,
     #[prost(message, optional, tag = "70")]
     pub store: ::core::option::Option<StoreWord>,
+    /// As in a heartbeat.
+    #[prost(uint64, repeated, tag = "71")]
+    pub unreachable_store_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardIds {
@@ -3844,6 +3847,8 @@ pub struct StoreWord {
     pub capacity_bytes: u64,
     #[prost(uint64, tag = "3")]
     pub free_bytes: u64,
+    #[prost(bool, tag = "4")]
+    pub is_disk_stalled: bool,
 }
 /// What a replica says of itself; part of heartbeats.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3939,6 +3944,9 @@ pub struct ReplicaReport {
     /// Only from a leader: its last comparison found a difference.
     #[prost(bool, tag = "104")]
     pub has_differing_checksums: bool,
+    /// Its fault is not a shortage of space or descriptors, so it does not end automatically.
+    #[prost(bool, tag = "105")]
+    pub is_damaged: bool,
 }
 /// The unfinished transactions of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4047,6 +4055,9 @@ pub struct PeerProgress {
     /// The group sleeps and this replica lacks nothing: until the next report, an answer of this store counts as its own. Else 0.
     #[prost(uint64, tag = "4")]
     pub asleep_on_store_id: u64,
+    /// It lacks entries, and has acknowledged none of them for ten seconds.
+    #[prost(bool, tag = "5")]
+    pub is_stalled: bool,
 }
 /// Counters since the process started unless they say otherwise; the amplification figures use these.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4094,7 +4105,7 @@ pub struct StoreStats {
     /// now: keys + values of old copies, which go when their room is needed
     #[prost(uint64, tag = "50")]
     pub trash_bytes: u64,
-    /// it has lately given leaders away because its disk is slow, and wants none
+    /// its disk has lately been slow or stalled, so it wants no leaders
     #[prost(bool, tag = "160")]
     pub disk_slow: bool,
     /// of its build
@@ -4130,6 +4141,8 @@ pub struct StoreStats {
     /// It encrypts its files; false from an older store.
     #[prost(bool, tag = "260")]
     pub is_encrypted: bool,
+    #[prost(enumeration = "DiskTrouble", tag = "261")]
+    pub disk_trouble: i32,
 }
 /// The snapshots that a store keeps for readers, of any tables.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4326,6 +4339,38 @@ impl ComparisonState {
             "COMPARISON_RUNNING" => Some(Self::ComparisonRunning),
             "COMPARISON_EQUAL" => Some(Self::ComparisonEqual),
             "COMPARISON_DIFFERENT" => Some(Self::ComparisonDifferent),
+            _ => None,
+        }
+    }
+}
+/// What is wrong with the disk of a store's log at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiskTrouble {
+    None = 0,
+    /// Its syncs keep taking far longer than those of another store.
+    Slow = 1,
+    /// A write or a sync has not ended for several seconds.
+    Stalled = 2,
+}
+impl DiskTrouble {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "DISK_TROUBLE_NONE",
+            Self::Slow => "DISK_TROUBLE_SLOW",
+            Self::Stalled => "DISK_TROUBLE_STALLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISK_TROUBLE_NONE" => Some(Self::None),
+            "DISK_TROUBLE_SLOW" => Some(Self::Slow),
+            "DISK_TROUBLE_STALLED" => Some(Self::Stalled),
             _ => None,
         }
     }
@@ -7577,6 +7622,12 @@ pub struct SiteState {
     /// In an answer: how the site receives the changes of the caller.
     #[prost(message, optional, tag = "10")]
     pub report: ::core::option::Option<PeerReport>,
+    /// As in LinkedTable.
+    #[prost(bool, optional, tag = "11")]
+    pub is_encrypted: ::core::option::Option<bool>,
+    /// A site with unencrypted stores may join.
+    #[prost(bool, tag = "12")]
+    pub allows_unencrypted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GreetRequest {
@@ -8000,6 +8051,9 @@ pub struct LinkedTable {
     pub link: ::core::option::Option<LinkRecord>,
     #[prost(message, optional, tag = "5")]
     pub report: ::core::option::Option<LinkReport>,
+    /// Whether its stores encrypt their files. Absent until one of them has reported.
+    #[prost(bool, optional, tag = "6")]
+    pub is_encrypted: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -12346,6 +12400,9 @@ pub struct HeartbeatRequest {
     /// likewise
     #[prost(message, repeated, tag = "195")]
     pub intercepted: ::prost::alloc::vec::Vec<Intercepted>,
+    /// The stores of its shards that have not answered it for several seconds.
+    #[prost(uint64, repeated, tag = "31")]
+    pub unreachable_store_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatChangesRequest {
