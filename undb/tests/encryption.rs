@@ -90,10 +90,11 @@ async fn encrypted_data_reaches_a_plain_backup_store_or_site_only_on_request() {
     let key_flag = format!("--encryption-key-file={keys}");
     let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1", &key_flag]);
     let plain = Dev::start_at(&dir.path().join("plain"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
-    let apply = |kind: &str, name: &str, spec: serde_json::Value| {
+    let apply_at = |site: &Dev, kind: &str, name: &str, spec: serde_json::Value| {
         let object = serde_json::json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec});
-        dev.run_fed(&["apply", "-f", "-"], object.to_string().as_bytes())
+        site.run_fed(&["apply", "-f", "-"], object.to_string().as_bytes())
     };
+    let apply = |kind: &str, name: &str, spec: serde_json::Value| apply_at(&dev, kind, name, spec);
     let table = |store_cluster: &str| serde_json::json!({"storeCluster": store_cluster, "replication": {"factor": 1}, "changes": {}});
     assert_eq!(apply("Table", "cards", table("default")).code, 0);
     until("the table", || dev.run(&["kv", "put", "card", "secret", "--table", "cards"]).code == 0);
@@ -114,6 +115,32 @@ async fn encrypted_data_reaches_a_plain_backup_store_or_site_only_on_request() {
 
     assert_refused(dev.run(&["link", "add", "cards", "--to", &plain.api]));
     assert_ne!(plain.run(&["get", "tables", "cards"]).code, 0);
+
+    // Manifests have the same check, and only the encrypted site can waive it.
+    let link = |site: &str, allows: bool| {
+        let endpoint = |data: &str| {
+            std::fs::read_to_string(dir.path().join(data).join("link-address")).expect("an address")
+        };
+        let sites = [("east", 1, "data"), ("west", 2, "plain")].map(
+            |(name, id, data)| serde_json::json!({"name": name, "id": id, "endpoint": endpoint(data).trim()}),
+        );
+        serde_json::json!({
+            "table": "linked", "site": site, "primary": {"site": "east", "epoch": 1}, "sites": sites, "allowUnencrypted": allows,
+        })
+    };
+    for (site, name) in [(&dev, "east"), (&plain, "west")] {
+        assert_eq!(apply_at(site, "Table", "linked", table("default")).code, 0);
+        until("the link", || apply_at(site, "TableLink", "linked", link(name, name == "west")).code == 0);
+    }
+    until("a write", || dev.run(&["kv", "put", "card", "secret", "--table", "linked"]).code == 0);
+    until("the refusal", || {
+        plain.run(&["get", "links", "linked", "-o", "json"]).says("spec.allowUnencrypted")
+    });
+    let has_arrived =
+        || plain.run(&["kv", "get", "card", "--table", "linked", "--timeout", "1"]).text() == "secret";
+    assert!(!has_arrived());
+    assert_eq!(apply("TableLink", "linked", link("east", true)).code, 0);
+    until("the copy", has_arrived);
 
     let start_store = async |store_cluster: &str| {
         let mut config = undb_store::Config::new(

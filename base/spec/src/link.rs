@@ -45,6 +45,9 @@ pub struct TableLinkSpec {
     /// Links the table even if it has literal keys at only some sites. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ignore_hash_tags: bool,
+    /// Lets a site with unencrypted stores join, although the table is on encrypted stores at this site. Default: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_unencrypted: bool,
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,

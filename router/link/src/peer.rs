@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::{Code, Response, Status};
 use undb_proto::v1::link_client::LinkClient;
-use undb_proto::v1::{self, LinkRecord, SiteRecord, SiteState};
+use undb_proto::v1::{self, LinkRecord, LinkStage, SiteRecord, SiteState};
 use undb_runtime::{Tokens, rpc};
 use undb_sdk::Table;
 use undb_spec::LinkSite;
@@ -105,6 +105,9 @@ impl Peer {
              the same `spec.literalKeys`, or set spec.ignoreHashTags if there are no such keys"
         } else if record.is_active != ours.is_active {
             "its link has another spec.mode"
+        } else if would_decrypt(linked, &state, &record) {
+            "its table is on encrypted stores, but this site's is not; move this table to an encrypted StoreCluster, or set \
+             spec.allowUnencrypted in the TableLink of that site"
         } else {
             return Ok(Greeting {
                 has_same_sites: state.sites == own.sites,
@@ -115,6 +118,17 @@ impl Peer {
         };
         Err(Error::Invalid(why.into()))
     }
+}
+
+/// Returns true if joining would copy another site's encrypted records to unencrypted stores, without that site's consent.
+fn would_decrypt(own: &Linked, other: &SiteState, record: &LinkRecord) -> bool {
+    let is_joining = own.record.stage() == LinkStage::Pending;
+    let is_source = record.stage() != LinkStage::Pending;
+    is_joining
+        && is_source
+        && other.is_encrypted()
+        && !other.allows_unencrypted
+        && own.is_encrypted != Some(true)
 }
 
 /// What another site has said.

@@ -33,6 +33,8 @@ pub(crate) struct Linked {
     pub spec: TableLinkSpec,
     /// The latest report of the link process that works on it.
     pub report: Option<v1::LinkReport>,
+    /// Whether the table's stores encrypt their files, if cluster control has said so.
+    pub is_encrypted: Option<bool>,
 }
 
 impl Linked {
@@ -46,7 +48,15 @@ impl Linked {
                 _ => return None,
             },
         };
-        Some(Self { table_id: table.table_id, revision: table.revision, record, spec, report: table.report })
+        let is_encrypted = table.is_encrypted.or(known.and_then(|known| known.is_encrypted));
+        Some(Self {
+            table_id: table.table_id,
+            revision: table.revision,
+            record,
+            spec,
+            report: table.report,
+            is_encrypted,
+        })
     }
 
     /// Returns how far this site is behind the others, by the latest report.
@@ -122,6 +132,8 @@ impl Linked {
             // A paused site must not look ready for a switchover.
             lag_ms: self.lag_ms().filter(|_| !self.spec.paused),
             splits_blocked: table.splits_blocked(),
+            is_encrypted: self.is_encrypted,
+            allows_unencrypted: self.spec.allow_unencrypted,
             ..Default::default()
         }
     }
@@ -363,7 +375,14 @@ mod tests {
             inherited_recovery: Some(inherited),
             ..Default::default()
         };
-        Linked { table_id: 1, revision: 1, record, spec: Default::default(), report: None }
+        Linked {
+            table_id: 1,
+            revision: 1,
+            record,
+            spec: Default::default(),
+            report: None,
+            is_encrypted: None,
+        }
     }
 
     #[test]

@@ -14,8 +14,12 @@ pub(super) fn of_store(view: &View<'_>, store_id: u64) -> Option<bool> {
 
 /// Returns true if all stores of a StoreCluster that have reported are encrypted, and there is at least one.
 pub(super) fn is_encrypted(view: &View<'_>, store_cluster: &str) -> bool {
-    let mut known = view.stores_of(store_cluster).filter_map(|store| of_store(view, store.store_id));
-    known.next() == Some(true) && known.all(|is_encrypted| is_encrypted)
+    of_store_cluster(view, store_cluster) == Some(true)
+}
+
+/// Like `is_encrypted`, but returns `None` if no store has reported.
+pub(super) fn of_store_cluster(view: &View<'_>, store_cluster: &str) -> Option<bool> {
+    view.stores_of(store_cluster).filter_map(|store| of_store(view, store.store_id)).min()
 }
 
 /// Refuses to move a table from an encrypted StoreCluster to one that is not.

@@ -192,9 +192,12 @@ impl Args {
     async fn plan(&self, sides: &[Side; 2], mut table: Value, known: &[Link]) -> Outcome<Plan> {
         let name = output::field(&table, "/metadata/name");
         let known = known.iter().find(|link| link.object.spec.table == name);
-        let link = self.link(sides, &name, known)?;
+        let mut link = self.link(sides, &name, known)?;
         let mut other_link = Link { object: link.object.clone(), status: LinkProgress::default() };
         other_link.object.spec.site.clone_from(&self.to_site);
+        other_link.object.spec.allow_unencrypted = false;
+        let is_encrypted = table["status"]["encrypted"] == true;
+        link.object.spec.allow_unencrypted |= is_encrypted && self.allow_unencrypted;
 
         let mut other_table = match fetch(&sides[1].admin, Kind::Tables, &name, "").await {
             Ok(mut found) => found.pop().unwrap_or_default(),
@@ -232,7 +235,7 @@ impl Args {
                 )));
             }
         }
-        if table["status"]["encrypted"] == true && !is_resumed && !self.allow_unencrypted {
+        if is_encrypted && !is_resumed && !link.object.spec.allow_unencrypted {
             let store_cluster = output::field(&other_table, "/spec/storeCluster");
             let found = fetch(&sides[1].admin, Kind::StoreClusters, &store_cluster, "")
                 .await

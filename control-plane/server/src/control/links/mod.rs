@@ -6,7 +6,7 @@ pub(super) use status::{objects, paused_warning, problems, summary};
 
 use super::shared::Control;
 use super::table_spec::parse_stored;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_meta::State;
@@ -251,6 +251,17 @@ impl Control {
                 current = version(&state);
             }
         }
+        let store_clusters: BTreeSet<&str> =
+            linked(&state).map(|(table, _)| table.store_cluster.as_str()).collect();
+        let encrypted: HashMap<&str, Option<bool>> = match store_clusters.is_empty() {
+            true => HashMap::new(),
+            false => self.view(&state, |view| {
+                store_clusters
+                    .iter()
+                    .map(|name| (*name, super::encryption::of_store_cluster(view, name)))
+                    .collect()
+            }),
+        };
         let reports = self.0.links.lock();
         let table = |(table, link): (&v1::TableRecord, &LinkRecord)| v1::LinkedTable {
             name: table.name.clone(),
@@ -258,6 +269,7 @@ impl Control {
             revision: table.revision,
             link: Some(link.clone()),
             report: reports.of(table.table_id).cloned(),
+            is_encrypted: encrypted.get(table.store_cluster.as_str()).copied().flatten(),
         };
         let endpoint = reports.endpoint.as_ref().filter(|(at, _)| at.elapsed() < REPORT_LIFETIME);
         let endpoint = endpoint.map(|(_, endpoint)| endpoint.clone()).unwrap_or_default();
