@@ -2,7 +2,7 @@
 
 use super::apply::wait_until_usable;
 use super::get::{Kind, fetch, not_found};
-use super::update::{Current, update};
+use super::update::{Current, is_conflict, update};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -60,13 +60,12 @@ pub async fn run(args: Args) -> Outcome {
     let admin = args.connect.admin()?;
     let shown = fetch(&admin, kind, name, "").await?.pop().unwrap_or_default();
     let derive = async |current: &Current| {
-        let object = current.object.as_ref().ok_or_else(|| not_found(kind, name))?;
+        let object = current.live().ok_or_else(|| not_found(kind, name))?;
         let wanted = undb_spec::assign(object, &args.assignments).map_err(Failure::invalid)?.object;
         match current.replace(&admin, &wanted, true).await {
             Ok(trial) if !trial.was_compared => Err(Failure::new(Exit::Unsupported, CANNOT_COMPARE)),
-            // A removed link is still listed.
-            Ok(trial) if trial.result == "created" => Err(not_found(kind, name)),
-            // The apply itself reports an error, or is repeated after a conflict.
+            // The apply itself meets the same conflict, and is then repeated.
+            Err(error) if !is_conflict(&error) => Err(error.into()),
             _ => Ok(wanted),
         }
     };

@@ -16,6 +16,8 @@ pub(super) struct Current {
     /// It is `None` if the object does not exist.
     pub object: Option<Object>,
     json: String,
+    /// It is a link that has been removed. Such a link is still listed, and an apply would set it up again.
+    is_removed: bool,
 }
 
 impl Current {
@@ -25,10 +27,16 @@ impl Current {
             Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => Value::Null,
             found => found?.pop().unwrap_or_default(),
         };
+        let is_removed = kind == Kind::Links && shown["status"]["phase"] == "Removed";
         let exists = shown.as_object_mut().map(|fields| fields.remove("status")).is_some();
         let json = shown.to_string();
         let object = exists.then(|| undb_spec::parse_stored(&json)).transpose().map_err(Failure::internal)?;
-        Ok(Self { object, json })
+        Ok(Self { object, json, is_removed })
+    }
+
+    /// Returns the object, unless it does not exist or is a removed link.
+    pub fn live(&self) -> Option<&Object> {
+        self.object.as_ref().filter(|_| !self.is_removed)
     }
 
     /// Applies `wanted`, unless the object has changed since it was read.
@@ -61,6 +69,11 @@ impl Updated {
     }
 }
 
+/// Returns true if an apply may have failed because another client has changed the object.
+pub(super) fn is_conflict(error: &undb_sdk::Error) -> bool {
+    matches!(error.code(), ErrorCode::Conflict | ErrorCode::AlreadyExists)
+}
+
 /// Applies the object that `derive` returns, and calls it again whenever another client was faster.
 pub(super) async fn update(
     admin: &Admin,
@@ -78,7 +91,7 @@ pub(super) async fn update(
                 let changes = changed.map(|old| undb_spec::differences(&old, &wanted)).unwrap_or_default();
                 return Ok(Updated { result, warnings, changes, dry_run });
             }
-            Err(error) if matches!(error.code(), ErrorCode::Conflict | ErrorCode::AlreadyExists) => {
+            Err(error) if is_conflict(&error) => {
                 let latest = Current::read(admin, kind, name).await?;
                 if latest.json == current.json {
                     return Err(error.into());

@@ -140,13 +140,9 @@ impl Link {
     async fn edit(&self, admin: &Admin, change: impl Fn(&mut TableLinkSpec) -> Outcome<()>) -> Outcome<()> {
         let name = self.object.name();
         let derive = async |current: &Current| {
-            let Some(Object::TableLink(mut link)) = current.object.clone() else {
+            let Some(Object::TableLink(mut link)) = current.live().cloned() else {
                 return Err(not_found(Kind::Links, name));
             };
-            // A removed link is still listed, and an apply would set it up again.
-            if links(admin, name).await?.iter().any(Link::is_removed) {
-                return Err(not_found(Kind::Links, name));
-            }
             change(&mut link.spec)?;
             Ok(Object::TableLink(link))
         };
