@@ -118,7 +118,7 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
     assert!(backups.len() >= 4, "{}", backups.len());
     // Several at once: the first load of a new table waits for seconds.
     for backups in backups.chunks(6) {
-        let restores = backups.iter().map(|(place, id, name)| world.restored_without_cut(place, id, name));
+        let restores = backups.iter().map(|(place, id, name)| world.restored(place, id, name));
         for (restored, (_, _, name)) in futures::future::join_all(restores).await.iter().zip(backups) {
             assert!(*restored == content, "{name}");
         }

@@ -204,6 +204,7 @@ mod tests {
                     ack_age: age.map(Duration::from_millis),
                     store: *replica,
                     is_asleep: false,
+                    is_stalled: false,
                 })
                 .collect(),
             fatal: None,
