@@ -8,7 +8,7 @@ use crate::server::Shared;
 use crate::users::Who;
 use undb_sdk::{Client, Error, ErrorCode, Snapshot, Table};
 
-const TABLES_MAX: usize = 1000;
+pub const TABLES_MAX: usize = 1000;
 
 fn cluster(shared: &Shared) -> Result<&Client, Failure> {
     let unsupported =

@@ -100,6 +100,11 @@ fn judge(kept: &MemoryPool, bytes: usize, total: usize) -> Result<(), Failure> {
         return Ok(());
     }
     let max = kept.limit() >> 20;
+    if bytes > kept.limit() {
+        let message =
+            format!("OOM this proxy keeps at most {max} MiB for one reply; request less data at a time");
+        return Err(Failure(message.into(), ErrorCode::TooLarge, None));
+    }
     let message = format!(
         "OOM this proxy keeps at most {max} MiB of unread replies and open transactions across all its \
          clients; request less than 1 MiB at a time, or try again later"

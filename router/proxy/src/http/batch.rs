@@ -1,6 +1,7 @@
 //! Atomic batches in JSON, and the idempotency headers.
 
 use super::body::received;
+use super::json::{Bounded, parse_json};
 use super::key::text_or_base64;
 use super::update::refuse_conditions;
 use super::{Asked, Client, NoQuery, Refused, bad, content_type, problem};
@@ -16,12 +17,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_gateway::v1::IdempotencyKey;
-use undb_sdk::{Change, Error, ErrorCode, Expect, Expiry, Mutation, PutOptions, Record, Table, WriteOutcome};
+use undb_sdk::{Change, ErrorCode, Expect, Expiry, Mutation, PutOptions, Record, Table, WriteOutcome};
 use undb_types::BATCH_LEN_MAX;
 
 const KEY_HEADER: &str = "idempotency-key";
@@ -30,7 +30,7 @@ const CREATED_HEADER: &str = "idempotency-created-ms";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BatchBody {
-    mutations: Vec<Written>,
+    mutations: Bounded<Written, BATCH_LEN_MAX>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
@@ -130,14 +130,7 @@ pub(super) async fn batch(
     let mut incoming = Incoming::new(&shared.room);
     let body = received(body, &mut incoming).await?;
     let BatchBody { mutations } = parse_json(&body, r#"{"mutations": [{"op": "delete", "key": "a"}]}"#)?;
-    if mutations.len() > BATCH_LEN_MAX {
-        return Err(Failure::from(Error::TooLarge {
-            what: "mutations of a batch",
-            size: mutations.len(),
-            max: BATCH_LEN_MAX,
-        })
-        .into());
-    }
+    let mutations = mutations.into_items("mutations of a batch")?;
     let ops: Vec<Op> = mutations.iter().map(|written| written.op).collect();
     let convert = |(index, written): (usize, Written)| {
         written.into_mutation().map_err(|why| bad(&format!("mutations[{index}]: {why}")))
@@ -152,11 +145,6 @@ pub(super) async fn batch(
         }
         WriteOutcome::ConditionFailed { index, current } => Ok(failed_condition(index, current)),
     }
-}
-
-pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Refused> {
-    serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
-        .map_err(|error| bad(&format!("the body must be JSON such as {example}: {error}")))
 }
 
 pub(super) fn results_in_json(changes: Vec<Change>, ops: Vec<Op>) -> Value {

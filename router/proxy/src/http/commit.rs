@@ -1,9 +1,8 @@
 //! Transactions in JSON.
 
-use super::batch::{
-    Written, failed_condition, idempotency_key, parse_json, refusal, results_in_json, stored,
-};
+use super::batch::{Written, failed_condition, idempotency_key, refusal, results_in_json, stored};
 use super::body::received;
+use super::json::{Bounded, parse_json};
 use super::key::from_base64;
 use super::update::refuse_conditions;
 use super::{Asked, Client, NoQuery, Refused, bad, problem};
@@ -18,6 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
 use undb_sdk::CommitOutcome;
+use undb_types::TRANSACTION_RECORDS_MAX;
 
 const EXAMPLE: &str =
     r#"{"checks": ["..."], "mutations": [{"table": "default", "op": "delete", "key": "a"}]}"#;
@@ -28,9 +28,9 @@ const CONFLICT: &str =
 #[serde(deny_unknown_fields)]
 struct CommitBody {
     /// It is required, so that a forgotten field does not turn a transaction into a blind write.
-    checks: Vec<String>,
+    checks: Bounded<String, TRANSACTION_RECORDS_MAX>,
     #[serde(default)]
-    mutations: Vec<Written>,
+    mutations: Bounded<Written, TRANSACTION_RECORDS_MAX>,
     #[serde(default)]
     return_results: bool,
     #[serde(default)]
@@ -49,6 +49,8 @@ pub(super) async fn commit(
     let mut incoming = Incoming::new(&shared.room);
     let CommitBody { checks, mutations, return_results, began_ms } =
         parse_json(&received(body, &mut incoming).await?, EXAMPLE)?;
+    let what = "checks and writes of a transaction";
+    let (checks, mutations) = (checks.into_items(what)?, mutations.into_items(what)?);
     let mut committer = Committer::new(&shared, &who, checks.len() + mutations.len())?;
     for (index, check) in checks.into_iter().enumerate() {
         let token = from_base64("the check", check.as_bytes())

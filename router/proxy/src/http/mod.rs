@@ -26,6 +26,7 @@ mod changes;
 mod checked;
 mod commit;
 mod content_type;
+mod json;
 mod key;
 mod scan;
 mod snapshots;

@@ -1,7 +1,7 @@
 //! Pages of a table's records, in JSON.
 
-use super::body::sent;
 use super::checked::{ScanReader, wants_checks};
+use super::json::counted_response;
 use super::tagged_keys::{LargeTables, Search};
 use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::Failure;
@@ -10,8 +10,7 @@ use crate::keyspace::{Found, Walk};
 use crate::server::Shared;
 use crate::users::Who;
 use axum::extract::{Extension, Path, Query, State};
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -173,8 +172,7 @@ pub async fn scan(
     if with_checks {
         page["checks"] = reader.checks.into();
     }
-    let described = [(header::CONTENT_TYPE, "application/json")];
-    Ok((described, sent(page.to_string().into(), &cx.unwritten)?).into_response())
+    counted_response(&page, &cx.unwritten)
 }
 
 /// Returns true if the client may read all hash keys with a prefix. Unlike a refusal, a no is not audited.

@@ -3,8 +3,8 @@
 //! The token is part of the path, because earlier releases ignore unknown parameters on a `GET` of a key, and would answer with
 //! current data.
 
-use super::batch::parse_json;
-use super::body::{received, sent};
+use super::body::received;
+use super::json::{Bounded, Lazy, counted_response, parse_json};
 use super::key::from_base64;
 use super::scan::Encoding;
 use super::{Asked, Client, NoQuery, Refused, bad, open_in_snapshot};
@@ -12,22 +12,22 @@ use crate::command::top;
 use crate::keyspace::Found;
 use crate::room::Incoming;
 use crate::server::Shared;
-use crate::{Failure, snapshots};
+use crate::snapshots;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::sync::Arc;
 use undb_gateway::MULTI_GET_KEYS_MAX;
-use undb_sdk::{Error, Record};
+use undb_sdk::Record;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct OpenBody {
-    tables: Vec<String>,
+    tables: Bounded<String, { snapshots::TABLES_MAX }>,
 }
 
 pub(super) async fn open(
@@ -39,7 +39,7 @@ pub(super) async fn open(
     let mut incoming = Incoming::new(&shared.room);
     let body = received(body, &mut incoming).await?;
     let OpenBody { tables } = parse_json(&body, r#"{"tables": ["default"]}"#)?;
-    let token = snapshots::open(&shared, &who, &tables).await?;
+    let token = snapshots::open(&shared, &who, &tables.into_items("tables of a snapshot")?).await?;
     Ok((StatusCode::CREATED, axum::Json(json!({"snapshot": token}))).into_response())
 }
 
@@ -73,8 +73,8 @@ pub(super) struct MultiGetQuery {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MultiGetBody {
-    keys: Option<Vec<String>>,
-    keys_base64: Option<Vec<String>>,
+    keys: Option<Bounded<String, MULTI_GET_KEYS_MAX>>,
+    keys_base64: Option<Bounded<String, MULTI_GET_KEYS_MAX>>,
 }
 
 impl MultiGetBody {
@@ -84,11 +84,7 @@ impl MultiGetBody {
             (None, Some(keys)) => (keys, true),
             _ => return Err(bad("give either keys or keys_base64")),
         };
-        if keys.len() > MULTI_GET_KEYS_MAX {
-            let error =
-                Error::TooLarge { what: "keys of a multi-get", size: keys.len(), max: MULTI_GET_KEYS_MAX };
-            return Err(Failure::from(error).into());
-        }
+        let keys = keys.into_items("keys of a multi-get")?;
         if !is_base64 {
             return Ok(keys.into_iter().map(Bytes::from).collect());
         }
@@ -112,10 +108,14 @@ pub(super) async fn multi_get(
     let cx = open_in_snapshot(&shared, &who, &table, &token).await?;
     let stored = cx.records(&keys, top, true).await?;
     let records = cx.with_whole_strings(&keys, stored).await?;
-    let show =
-        |(key, record): (Bytes, Option<Record>)| encoding.show(&Found { key: top(&key), record: record? });
-    let records: Vec<Option<Value>> = keys.into_iter().zip(records).map(show).collect();
-    let answer = json!({"encoding": encoding.name(), "records": records});
-    let described = [(header::CONTENT_TYPE, "application/json")];
-    Ok((described, sent(answer.to_string().into(), &cx.unwritten)?).into_response())
+    let found = |(key, record): (&Bytes, Option<Record>)| Some(Found { key: top(key), record: record? });
+    let found: Vec<Option<Found>> = keys.iter().zip(records).map(found).collect();
+    let records = Lazy(found.iter().map(|found| encoding.show(found.as_ref()?)));
+    counted_response(&MultiGetResponse { encoding: encoding.name(), records }, &cx.unwritten)
+}
+
+#[derive(Serialize)]
+struct MultiGetResponse<R> {
+    encoding: &'static str,
+    records: R,
 }
