@@ -147,11 +147,16 @@ impl Permit {
 
     /// Takes more, or nothing more when that is too much now.
     pub fn add(&mut self, bytes: u64) -> bool {
+        self.add_beside(bytes, 0)
+    }
+
+    /// Like `add`, but the request also counts as alone while other permits hold at most `others_max`.
+    pub fn add_beside(&mut self, bytes: u64, others_max: u64) -> bool {
         let mut fits = true;
         for level in self.budget.levels() {
             let before = level.used.fetch_add(bytes, Ordering::SeqCst);
             // Only ours: whatever it needs, it runs alone.
-            let alone = before <= self.bytes;
+            let alone = before <= self.bytes + others_max;
             fits &= alone || before.saturating_add(bytes) <= level.limit();
         }
         if fits {

@@ -370,15 +370,21 @@ pub(super) fn read_get<T>(
     read: impl FnOnce(&mut dyn FnMut(u64) -> bool) -> Result<T, Failure>,
 ) -> Result<(T, Permit), Failure> {
     let (mut held, mut bytes, mut refusal) = (budget.nothing(), 0, None);
+    // The largest get can exceed the budget of a small store. Its own reservation and a few small requests must not block it.
+    let others_max = get.keys.len() as u64 * GET_COST_BYTES + budget.limit() / 8;
     let mut wants = |len: u64| {
-        if get.no_value || refusal.is_some() {
+        if get.no_value {
             return false;
         }
         bytes += len;
         if bytes > GET_BYTES_MAX as u64 && get.keys.len() > 1 {
-            let message = format!("the records are larger than {GET_BYTES_MAX} bytes; ask for fewer keys");
-            refusal = Some(wire_error(ErrorCode::TooLarge, message));
-        } else if len > GET_COST_BYTES && !held.add(len) {
+            // This replaces a refusal for lack of memory, after which the client would retry in vain.
+            if refusal.as_ref().is_none_or(|refusal: &v1::Error| refusal.code() != ErrorCode::TooLarge) {
+                let message =
+                    format!("the records are larger than {GET_BYTES_MAX} bytes; ask for fewer keys");
+                refusal = Some(wire_error(ErrorCode::TooLarge, message));
+            }
+        } else if refusal.is_none() && len > GET_COST_BYTES && !held.add_beside(len, others_max) {
             refusal = Some(busy("the store's request memory is all in use", 50));
         }
         refusal.is_none()
@@ -576,6 +582,25 @@ async fn on_thread<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_get_within_the_limit_fits_any_idle_budget_and_a_larger_one_is_too_large() {
+        let read = |whole_mib: u64, others_mib: u64, count: usize| {
+            let budget = Budget::new(whole_mib << 20).part(32 << 20);
+            let _reserved = budget.take((others_mib << 20) + count as u64 * GET_COST_BYTES + 256);
+            let get = v1::GetRequest { keys: vec![Bytes::new(); count], ..Default::default() };
+            match read_get(&budget, &get, |wants| Ok((0..count).filter(|_| wants(1 << 20)).count())) {
+                Ok((read, _)) => Ok(read),
+                Err(Failure::Wire(error)) => Err(error.code()),
+                Err(_) => Err(ErrorCode::Internal),
+            }
+        };
+        for whole_mib in [8, 56, 128] {
+            assert_eq!([read(whole_mib, 0, 32), read(whole_mib, 1, 32)], [Ok(32); 2]);
+            assert_eq!(read(whole_mib, 20, 32), Err(ErrorCode::ServerBusy));
+            assert_eq!([read(whole_mib, 0, 33), read(whole_mib, 20, 33)], [Err(ErrorCode::TooLarge); 2]);
+        }
+    }
 
     #[test]
     fn a_page_that_ends_with_a_large_value_is_held_to_the_memory_for_requests() {
