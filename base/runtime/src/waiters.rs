@@ -53,12 +53,7 @@ impl<T> Waiters<T> {
 
     /// The same for a caller that waits already. False: the stream has ended, and the caller learns so.
     pub fn add(&self, id: u64, waiter: oneshot::Sender<T>) -> bool {
-        self.add_until(id, waiter, None)
-    }
-
-    /// Like [`Waiters::add`], with a deadline that [`Waiters::expire`] enforces.
-    pub fn add_until(&self, id: u64, waiter: oneshot::Sender<T>, deadline: Option<Instant>) -> bool {
-        self.add_with(id, waiter, deadline.map(|at| CallDeadline { at, timeout: Duration::ZERO, latest: at }))
+        self.add_with(id, waiter, None)
     }
 
     /// Like [`Waiters::add`], with a deadline that [`Waiters::expire_stalled`] enforces.
@@ -81,12 +76,8 @@ impl<T> Waiters<T> {
 
     /// Answers each call with `late` when its deadline has passed, using one timer for all calls. Never returns: the owner of
     /// the stream runs it beside the code that reads answers.
-    pub async fn expire(&self, late: impl Fn() -> T) -> std::convert::Infallible {
-        self.expire_stalled(|| None, move |_| late()).await
-    }
-
-    /// Like [`Waiters::expire`], but postpones deadlines by the time of the latest progress. `late` gets true if a call has run
-    /// out of time although there was progress.
+    ///
+    /// The time of the latest progress postpones deadlines. `late` gets true if a call has run out of time although there was progress.
     pub async fn expire_stalled(
         &self,
         latest_progress: impl Fn() -> Option<Instant>,
@@ -209,7 +200,12 @@ mod tests {
         let call = async |id: u64, after_ms: u64, deadline_ms: Option<u64>| {
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
             let (waiter, answer) = oneshot::channel();
-            assert!(waiters.add_until(id, waiter, deadline_ms.map(|ms| start + Duration::from_millis(ms))));
+            let at = deadline_ms.map(|ms| start + Duration::from_millis(ms));
+            assert!(waiters.add_with(
+                id,
+                waiter,
+                at.map(|at| CallDeadline { at, timeout: Duration::ZERO, latest: at })
+            ));
             (answer.await.expect("an answer"), start.elapsed().as_millis())
         };
         let answering = async {
@@ -229,7 +225,7 @@ mod tests {
         };
         let (first, second, third, fourth, ()) = tokio::select! {
             calls = calls => calls,
-            never = waiters.expire(|| "late") => match never {},
+            never = waiters.expire_stalled(|| None, |_| "late") => match never {},
         };
         assert_eq!([first, second], [("late", 900), ("late", 300)]);
         assert_eq!([third, fourth], [("answered", 50), ("answered", 10_000)]);

@@ -1,7 +1,7 @@
 //! What the log wrote, without the padding to whole sectors: totals for callers and the same as metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::LogCounters;
 
@@ -18,6 +18,9 @@ pub(crate) struct Counters {
     segments: Total,
     sync_seconds: metrics::Histogram,
     full: metrics::Gauge,
+    opened: Instant,
+    /// When the writer began its present operation, in microseconds after `opened`. It is 0 while the writer is idle.
+    operation_began_us: AtomicU64,
 }
 
 struct Total {
@@ -52,6 +55,23 @@ impl Counters {
             segments: total("undb_log_segments_total"),
             sync_seconds: metrics::histogram!("undb_log_sync_seconds", "store" => store.to_owned()),
             full: metrics::gauge!("undb_log_full", "store" => store.to_owned()),
+            opened: Instant::now(),
+            operation_began_us: AtomicU64::default(),
+        }
+    }
+
+    pub fn begin_operation(&self) {
+        self.operation_began_us.store(self.opened.elapsed().as_micros().max(1) as u64, Ordering::Relaxed);
+    }
+
+    pub fn end_operation(&self) {
+        self.operation_began_us.store(0, Ordering::Relaxed);
+    }
+
+    pub fn operation_age(&self) -> Duration {
+        match self.operation_began_us.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            began_us => self.opened.elapsed().saturating_sub(Duration::from_micros(began_us)),
         }
     }
 

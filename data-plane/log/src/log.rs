@@ -387,6 +387,24 @@ impl Log {
         self.0.shared.counters.read()
     }
 
+    /// Returns how long the write or sync that is in progress has taken so far. It is zero if there is none.
+    pub fn operation_age(&self) -> std::time::Duration {
+        self.0.shared.counters.operation_age()
+    }
+
+    /// Syncs the current segment although nothing was appended, which reveals a hung or failed disk under an idle log.
+    /// The sync is not in [`Log::counters`].
+    pub fn probe_disk(&self, done: Done) {
+        let mut state = self.0.shared.state.lock();
+        if let Some(refusal) = state.refusal() {
+            drop(state);
+            return done(Err(refusal.into()));
+        }
+        state.probe(done);
+        drop(state);
+        self.0.shared.work.notify_one();
+    }
+
     /// Writes what is queued, seals the segment and ends the writer. Dropping the last clone does the same.
     pub fn close(self) {
         self.0.close();

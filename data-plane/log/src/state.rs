@@ -98,6 +98,7 @@ enum Job {
     BeginCold(Box<Begin>),
     SealCold(Footer),
     Call(Answer),
+    Probe(Answer),
 }
 
 /// What the writer does next.
@@ -109,6 +110,8 @@ pub(crate) enum Work {
     SealCold(Footer),
     /// Somebody waits for what came before.
     Call(Answer),
+    /// A sync that only tests the disk.
+    Probe(Answer),
 }
 
 /// The end of one segment and the beginning of the next.
@@ -283,6 +286,7 @@ impl State {
                 Job::BeginCold(begin) => Work::BeginCold(begin),
                 Job::SealCold(footer) => Work::SealCold(footer),
                 Job::Call(answer) => Work::Call(answer),
+                Job::Probe(answer) => Work::Probe(answer),
                 Job::Frame(frame) => {
                     self.unproven = frame.has_records();
                     let (frame, answers) = frame.finish(self.durable_seq);
@@ -310,6 +314,11 @@ impl State {
     /// `done` is called with an error, in its turn.
     pub fn refuse(&mut self, done: Done, error: LogError) {
         self.answer(Answer { done, error: Some(error) });
+    }
+
+    /// Queues a sync that only tests the disk.
+    pub fn probe(&mut self, done: Done) {
+        self.queue.push_back(Job::Probe(Answer { done, error: None }));
     }
 
     fn answer(&mut self, answer: Answer) {

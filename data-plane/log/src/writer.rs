@@ -79,7 +79,7 @@ fn answers_of(works: Vec<Work>) -> Vec<Answer> {
     let answers = works.into_iter().flat_map(|work| match work {
         Work::Frame(_, answers) => answers,
         Work::Roll(_) | Work::BeginCold(_) | Work::SealCold(_) => Vec::new(),
-        Work::Call(answer) => vec![answer],
+        Work::Call(answer) | Work::Probe(answer) => vec![answer],
     });
     answers.collect()
 }
@@ -116,6 +116,7 @@ impl Writer {
             }
             let began = Instant::now();
             self.turn(works);
+            self.shared.counters.end_operation();
             gather_until =
                 Instant::now() + (began.elapsed() * WAIT_FACTOR).min(self.shared.options.gather_max);
         }
@@ -140,6 +141,7 @@ impl Writer {
         let mut result = Ok(());
         for work in works.by_ref() {
             self.shared.foreground.begin();
+            self.shared.counters.begin_operation();
             result = match work {
                 Work::Frame(frame, answers) => {
                     pending.answers.extend(answers);
@@ -154,6 +156,11 @@ impl Writer {
                 Work::Call(answer) => {
                     pending.answers.push(answer);
                     Ok(())
+                }
+                // IMPORTANT: the kernel reports a failed write only once, so no other thread may sync this file.
+                Work::Probe(answer) => {
+                    pending.answers.push(answer);
+                    self.main.file.sync_data()
                 }
             };
             if result.is_err() {

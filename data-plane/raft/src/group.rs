@@ -178,6 +178,12 @@ impl Group {
         })
     }
 
+    /// Returns true if this replica has asked another one to take over from its latest term.
+    pub fn is_handing_over(&self) -> bool {
+        let leader = crate::kinds::LeaderId { term: self.status().term, node_id: self.inner.id.replica.0 };
+        self.inner.pulse.memory().successor(leader).is_some()
+    }
+
     /// The status now.
     pub fn status(&self) -> GroupStatus {
         crate::status::now(&self.inner.view, &self.inner.pulse)

@@ -144,6 +144,21 @@ impl Host {
         self.inner.pairs.ages()
     }
 
+    /// Returns the stores that share a group with this one, and have not answered it for several seconds.
+    pub fn unreachable_stores(&self) -> Vec<u64> {
+        self.inner.pairs.unreachable()
+    }
+
+    /// Returns true if a store shares a group with this one, and has not answered its last ping.
+    pub fn is_silent(&self, store: u64) -> bool {
+        self.inner.pairs.is_silent(store)
+    }
+
+    /// Returns true if another store has last said that its disk is full.
+    pub fn is_full(&self, store: u64) -> bool {
+        self.inner.neighbours.is_scarce(store)
+    }
+
     /// The time for commands and for what expires, in ms since 1970: what a majority of the stores that were
     /// heard, this one included, says has come.
     pub fn now_ms(&self) -> u64 {

@@ -123,6 +123,10 @@ impl Neighbours {
         self.reports.lock().get(&store).map_or(0, |report| report.sync_us)
     }
 
+    pub fn is_scarce(&self, store: u64) -> bool {
+        self.reports.lock().get(&store).is_some_and(|report| report.disk_scarce)
+    }
+
     /// Returns true if a store has last said that it accepts heartbeat lists.
     pub fn accepts_lists(&self, store: u64) -> bool {
         self.reports.lock().get(&store).is_some_and(|report| report.protocol >= PROTOCOL_LISTS)

@@ -73,7 +73,12 @@ pub struct PeerStatus {
     pub ack_age: Option<Duration>,
     /// The group sleeps and this replica has everything: `ack_age` is that of its store in `Host::pairs`, and follows it.
     pub is_asleep: bool,
+    /// It lacks entries, and has acknowledged none of them for ten seconds.
+    pub is_stalled: bool,
 }
+
+/// A follower that is merely busy makes some progress within this time.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// A condition may be about ages, and they grow without a change.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -107,6 +112,8 @@ pub(crate) fn now(view: &View, pulse: &Pulse) -> GroupStatus {
         let heard = vouched.max(memory.acked(view.id, peer.replica));
         peer.ack_age = younger(peer.ack_age, heard).map(|age| age.max(stalled.unwrap_or_default()));
         peer.is_asleep = status.is_asleep && seen.has_all && vouched.is_some();
+        let behind_since = memory.stalls.behind_since(peer.replica, view.id, peer.matched);
+        peer.is_stalled = behind_since.is_some_and(|at| at.elapsed() >= STALLED_AFTER);
     }
     status
 }
@@ -190,6 +197,7 @@ fn peers(metrics: &Metrics) -> Vec<PeerStatus> {
             matched: matched.map(|id| id.index),
             ack_age: acks.and_then(|a| a.get(id).copied().flatten()).map(|at| at.elapsed()),
             is_asleep: false,
+            is_stalled: false,
         })
         .collect()
 }

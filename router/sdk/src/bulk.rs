@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use undb_proto::v1::bulk_client::BulkClient;
 use undb_proto::v1::{self, ErrorCode};
-use undb_runtime::rpc::{self, AuthChannel};
+use undb_runtime::rpc::AuthChannel;
 
 use crate::login::showing;
 use crate::route::ShardRoute;
@@ -72,10 +72,13 @@ impl Table {
         let shard = routes.locate(key).clone();
         let replica = |replica: &v1::Replica| {
             let address = routes.address(replica.store_id).unwrap_or_default();
-            let channel = rpc::patient_channel(address, self.core.credentials.clone());
-            let channel = channel.map_err(|e| again(replica.store_id, &e.to_string()))?;
+            let channel = self.core.store_channel(replica.store_id, address);
+            let (channel, origin) = channel.map_err(|e| again(replica.store_id, &e.to_string()))?;
             let header = discovery.header(routes.table_id, shard.id, shard.epoch.into(), replica.store_id);
-            Ok((v1::Header { restore_fence: self.restore_fence, ..header }, BulkClient::new(channel)))
+            Ok((
+                v1::Header { restore_fence: self.restore_fence, ..header },
+                BulkClient::with_origin(channel, origin),
+            ))
         };
         let mut replicas: Vec<_> = shard.replicas.iter().map(replica).collect::<Result<_>>()?;
         // The commit tries them in this order.

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use tonic::transport::Uri;
 use undb_proto::v1::Rule;
-use undb_runtime::{Clock, Credentials, rpc};
+use undb_runtime::{Clock, Credentials, RuntimeError, rpc};
 
 use crate::admin::Admin;
 use crate::gateway::Gateway;
 use crate::intercept::Intercepts;
-use crate::login::{Access, Deputy, Issued, Login};
+use crate::login::{Access, Deputy, Issued, Login, credentials};
 use crate::retry::{Breaker, Budget};
 use crate::route::{Cache, Discovery, LiveRoute, Resolved, RouteTable, discover, resolve, subscribe};
 use crate::session::Session;
@@ -47,6 +48,7 @@ pub(crate) struct Core {
     pub sites: Arc<[crate::sites::OtherSite]>,
     pub change_calls: crate::changes::ChangeCalls,
     pub attached_snapshots: crate::snapshot::AttachedSnapshots,
+    pub detours: rpc::Detours,
     // All leaf locks, none held with another.
     pub budget: Mutex<Budget>,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
@@ -196,6 +198,7 @@ impl Core {
             intercepts: Arc::default(),
             change_calls: Default::default(),
             attached_snapshots: Default::default(),
+            detours: Default::default(),
             tasks: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         }
@@ -325,10 +328,32 @@ impl Core {
             return known.clone();
         }
         let (time, intercepts) = (self.time.clone(), self.intercepts.clone());
-        let session =
-            Arc::new(Session::new(store, address.to_owned(), self.credentials.clone(), time, intercepts));
+        let session = Arc::new(Session::new(
+            store,
+            address.to_owned(),
+            self.credentials.clone(),
+            self.detours.clone(),
+            time,
+            intercepts,
+        ));
         sessions.insert(store, session.clone());
         session
+    }
+
+    /// Returns a new connection to a store, and the origin for its client.
+    pub fn store_channel(
+        &self,
+        store: u64,
+        address: &str,
+    ) -> std::result::Result<(rpc::AuthChannel, Uri), RuntimeError> {
+        self.detours.channel(store, address, self.credentials.clone(), Default::default())
+    }
+
+    /// Looks for another store that forwards calls, after one could not connect to `store`.
+    pub fn search_detour(&self, routes: &RouteTable, store: u64, issued: Option<&Issued>) {
+        if let Some(address) = routes.address(store) {
+            self.detours.search(store, address, credentials(&self.credentials, issued), routes.addresses());
+        }
     }
 
     /// True while calls should avoid a store.

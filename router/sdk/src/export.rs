@@ -107,10 +107,10 @@ impl Table {
         let range = wanted.intersect(&shard.range);
         let request = v1::ExportRequest { header: Some(header), range: Some(range.clone().into()) };
         // A connection of its own: pages that wait for their reader must not use up the window of other calls.
-        let channel =
-            rpc::patient_channel(routes.address(store).unwrap_or_default(), self.core.credentials.clone());
-        let client = ExportClient::new(channel.map_err(|error| broke(store, &error.to_string()))?);
-        let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
+        let channel = self.core.store_channel(store, routes.address(store).unwrap_or_default());
+        let (channel, origin) = channel.map_err(|error| broke(store, &error.to_string()))?;
+        let mut client =
+            ExportClient::with_origin(channel, origin).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let issued = self.core.ticket(self.name()).await?;
         let mut steps = match answer(store, client.read(showing(issued.as_deref(), request))).await {
             Ok(steps) => steps.into_inner(),

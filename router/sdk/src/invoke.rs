@@ -460,6 +460,9 @@ impl Call<'_> {
         let result = session.settle(permit, result);
         if let Err(trouble) = &result {
             span.fail(trouble.label());
+            if matches!(trouble, Trouble::Lost { sent: false, .. }) {
+                self.core.search_detour(routes, store, issued.map(Arc::as_ref));
+            }
         }
         record(&session, &result, timeout < whole);
         result

@@ -42,10 +42,10 @@ impl Table {
             let store = join.store_id;
             let attach = async {
                 // A connection of its own, so that published messages do not delay reads and writes.
-                let channel = rpc::patient_channel(&address, serving.core.credentials.clone());
-                let client =
-                    RelayClient::new(channel.map_err(|error| interrupted(store, &error.to_string()))?);
-                let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
+                let channel = serving.core.store_channel(store, &address);
+                let (channel, origin) = channel.map_err(|error| interrupted(store, &error.to_string()))?;
+                let mut client = RelayClient::with_origin(channel, origin)
+                    .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
                 let (requests, outgoing) = mpsc::channel(REQUESTS_QUEUED_MAX);
                 let first = Request { id: JOIN_ID, kind: Some(request::Kind::Join(join.clone())) };
                 requests.try_send(first).map_err(|error| interrupted(store, &error.to_string()))?;

@@ -60,6 +60,7 @@ pub(crate) struct Session {
     pub address: String,
     pub mark: Arc<StoreMark>,
     credentials: Credentials,
+    detours: rpc::Detours,
     time: Arc<ClusterTime>,
     intercepts: Arc<Intercepts>,
     small: Arc<Slot>,
@@ -199,6 +200,7 @@ impl Session {
         store: u64,
         address: String,
         credentials: Credentials,
+        detours: rpc::Detours,
         time: Arc<ClusterTime>,
         intercepts: Arc<Intercepts>,
     ) -> Self {
@@ -207,6 +209,7 @@ impl Session {
             address,
             mark: Arc::default(),
             credentials,
+            detours,
             time,
             intercepts,
             small: Arc::default(),
@@ -428,9 +431,9 @@ impl Session {
     async fn connect(&self, issued: Option<&Issued>) -> Result<Connection, Trouble> {
         let (credentials, progress) =
             (credentials(&self.credentials, issued), rpc::TransferProgress::default());
-        let channel = rpc::patient_channel_with(&self.address, credentials, progress.clone())
-            .map_err(|e| unsent(e.to_string()))?;
-        let mut client = KvClient::new(channel)
+        let channel = self.detours.channel(self.store, &self.address, credentials, progress.clone());
+        let (channel, origin) = channel.map_err(|e| unsent(e.to_string()))?;
+        let mut client = KvClient::with_origin(channel, origin)
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
@@ -646,7 +649,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_request_waits_for_others_half_of_its_time_and_a_small_one_for_nobody() {
         let time = Arc::new(ClusterTime::new(Clock::real()));
-        let session = Session::new(1, "127.0.0.1:1".into(), Credentials::default(), time, Arc::default());
+        let session = Session::new(
+            1,
+            "127.0.0.1:1".into(),
+            Credentials::default(),
+            Default::default(),
+            time,
+            Arc::default(),
+        );
         let (left, began) = (Duration::from_secs(10), Instant::now());
         let all = session.turn(LARGE_BYTES_MAX, left).await.expect("the first");
         assert!(matches!(session.turn(SMALL_BYTES_MAX, left).await, Ok(None)));

@@ -8,6 +8,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tower::util::MapResponse;
@@ -80,31 +81,47 @@ pub fn patient_channel(
 /// Like [`patient_channel`], and reports slow transfers in `progress`.
 pub fn patient_channel_with(
     address: &str,
+    credentials: Credentials,
+    progress: TransferProgress,
+) -> Result<AuthChannel, RuntimeError> {
+    patient_channel_until(address, credentials, progress, None)
+}
+
+/// Like [`patient_channel_with`], but its connections are closed once `replaced` is cancelled.
+pub(super) fn patient_channel_until(
+    address: &str,
     Credentials { bearer, tls }: Credentials,
     progress: TransferProgress,
+    replaced: Option<CancellationToken>,
 ) -> Result<AuthChannel, RuntimeError> {
     let (endpoint, dialer) = endpoint(address, tls.as_ref())?;
     let endpoint = endpoint.keep_alive_timeout(HYPER_PING_TIMEOUT);
     let channel = match dialer {
         Some(dialer) => {
-            let dialer = MapResponse::new(dialer, move |io| patient(io, progress));
+            let dialer = MapResponse::new(dialer, move |io| patient(io, progress, replaced));
             endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(dialer)
         }
         None => {
             let mut dialer = HttpConnector::new();
             dialer.set_connect_timeout(Some(CONNECT_TIMEOUT));
             dialer.set_nodelay(true);
-            endpoint.connect_with_connector_lazy(MapResponse::new(dialer, move |io| patient(io, progress)))
+            endpoint.connect_with_connector_lazy(MapResponse::new(dialer, move |io| {
+                patient(io, progress, replaced)
+            }))
         }
     };
     Ok(InterceptedService::new(channel, bearer))
 }
 
-fn patient<S>(io: TokioIo<S>, progress: TransferProgress) -> TokioIo<KeepAliveStream<S>>
+fn patient<S>(
+    io: TokioIo<S>,
+    progress: TransferProgress,
+    replaced: Option<CancellationToken>,
+) -> TokioIo<KeepAliveStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    TokioIo::new(KeepAliveStream::client(io.into_inner(), PINGS, progress))
+    TokioIo::new(KeepAliveStream::client(io.into_inner(), PINGS, progress).until_replaced(replaced))
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 #[cfg(feature = "server")]
 use tonic::transport::server::Connected;
 
@@ -85,6 +86,8 @@ pub(super) struct KeepAliveStream<S> {
     unread: BytesMut,
     unread_bytes_max: usize,
     timer: Pin<Box<Sleep>>,
+    /// Closes a connection that is no longer wanted.
+    replaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> KeepAliveStream<S> {
@@ -108,6 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> KeepAliveStream<S> {
             unread: BytesMut::new(),
             unread_bytes_max: SERVER_READ_AHEAD_BYTES,
             timer: Box::pin(sleep_until(now)),
+            replaced: None,
         }
     }
 
@@ -121,6 +125,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> KeepAliveStream<S> {
             unread_bytes_max: CLIENT_READ_AHEAD_BYTES,
             ..Self::server(stream, pings)
         }
+    }
+
+    /// Makes reads fail once the token is cancelled.
+    pub fn until_replaced(self, replaced: Option<CancellationToken>) -> Self {
+        Self { replaced: replaced.map(|token| Box::pin(token.cancelled_owned())), ..self }
     }
 
     /// Returns when the connection is closed, unless the peer responds before.
@@ -233,6 +242,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for KeepAliveStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.replaced.as_mut().is_some_and(|replaced| replaced.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the connection was replaced",
+            )));
+        }
         if !self.unread.is_empty() {
             let len = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread[..len]);

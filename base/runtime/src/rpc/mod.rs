@@ -2,6 +2,9 @@
 //! keep-alives that notice a peer that went away without a word.
 
 mod channel;
+mod detour;
+#[cfg(feature = "server")]
+mod forward;
 mod frames;
 #[cfg(feature = "server")]
 pub mod framing;
@@ -16,6 +19,9 @@ pub mod spliced;
 mod unfinished;
 
 pub use channel::{AuthChannel, auth_channel, channel, channel_over, patient_channel, patient_channel_with};
+pub use detour::{Detours, FORWARD_SERVICE, PROBE_PATH};
+#[cfg(feature = "server")]
+pub use forward::{forward, forwarding_target};
 pub use halves::Halves;
 pub use keep_alive::TransferProgress;
 pub use leader::Leader;

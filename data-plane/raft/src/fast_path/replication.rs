@@ -259,10 +259,16 @@ impl Probing {
         tokio::time::sleep(pause).await;
         group.inner.pulse.pairs.while_silent(store).await;
         let log = &group.inner.launcher.log;
+        let answer = client.ask_position(None).await;
         if matched.is_some() && log.goes_on_behind(matched) {
-            return Probe::Continue(matched);
+            // An append can fail although its entries have arrived. They may be large, so they are not sent again.
+            let received = answer
+                .ok()
+                .and_then(|answer| answer.position.last)
+                .filter(|last| log.goes_on_behind(Some(*last)));
+            return Probe::Continue(matched.max(received));
         }
-        let Ok(answer) = client.ask_position(None).await else { return Probe::Failed };
+        let Ok(answer) = answer else { return Probe::Failed };
         if has_higher_vote(&answer, *vote.leader_id()) {
             return Probe::Deposed;
         }

@@ -15,6 +15,7 @@ fn status(voters: &[u64], learners: &[u64], behind: &[u64]) -> GroupStatus {
         ack_age: None,
         store: *id,
         is_asleep: false,
+        is_stalled: false,
     };
     GroupStatus {
         replica: 1,

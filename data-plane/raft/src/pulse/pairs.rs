@@ -30,6 +30,9 @@ const ALARMS_MAX: usize = 16_384;
 /// By then a link that was well has ended its first pause, and dials again.
 const REDIAL_AFTER: Duration = Duration::from_millis(120);
 
+/// A store that has been silent for this long is reported as unreachable. A busy store answers some pings within it.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(8);
+
 /// The stores that this host watches, and the alarms that it has raised.
 pub(crate) struct Pairs {
     // Rank: after a group's metrics, before its memory.
@@ -43,6 +46,8 @@ pub(crate) struct Pairs {
 struct Pair {
     member: Member,
     sight: Sight,
+    /// When `sight` last changed in more than its time.
+    changed_at: Instant,
     groups: BTreeMap<GroupId, Arc<Pulse>>,
 }
 
@@ -118,11 +123,31 @@ impl Pairs {
         by_store.iter().filter_map(|(store, pair)| Some((*store, pair.sight.alive()?.elapsed()))).collect()
     }
 
+    /// Returns the stores that have answered no ping for several seconds, in ascending order.
+    pub fn unreachable(&self) -> Vec<u64> {
+        let is_lasting =
+            |pair: &Pair| pair.sight == Sight::Silent && pair.changed_at.elapsed() >= UNREACHABLE_AFTER;
+        let mut stores: Vec<u64> = self
+            .by_store
+            .lock()
+            .iter()
+            .filter(|(_, pair)| is_lasting(pair))
+            .map(|(store, _)| *store)
+            .collect();
+        stores.sort_unstable();
+        stores
+    }
+
     /// Has a group woken by what happens to a store. True when nobody watches that one yet: run `watch`.
     pub(super) fn join(&self, member: &Member, pulse: &Arc<Pulse>) -> bool {
         let mut by_store = self.by_store.lock();
         let is_new = !by_store.contains_key(&member.store);
-        let new = || Pair { member: member.clone(), sight: Sight::default(), groups: BTreeMap::new() };
+        let new = || Pair {
+            member: member.clone(),
+            sight: Sight::default(),
+            changed_at: Instant::now(),
+            groups: BTreeMap::new(),
+        };
         let pair = by_store.entry(member.store).or_insert_with(new);
         pair.member.clone_from(member);
         pair.groups.insert(pulse.id, pulse.clone());
@@ -206,6 +231,7 @@ impl Pairs {
             }
         }
         if !std::mem::replace(&mut pair.sight, sight).goes_on_as(&sight) {
+            pair.changed_at = now;
             tracing::info!(
                 store,
                 answers = sight.alive().is_some(),

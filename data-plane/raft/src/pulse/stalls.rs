@@ -1,7 +1,7 @@
 //! Tracks how long each follower has left entries unacknowledged.
 //!
 //! A follower answers heartbeats while its disk hangs, which keeps the leader's lease alive. It cannot help to commit a
-//! write, however, so it must not be reported as available.
+//! write, however, so it must not be reported as available. Neither can a follower that refuses entries or needs a snapshot.
 
 use crate::kinds::LeaderId;
 use tokio::time::Instant;
@@ -12,7 +12,9 @@ struct Stall {
     /// The index of the last entry that was sent.
     index: u64,
     /// When the follower last made progress, or was sent entries after it had acknowledged all earlier ones.
-    since: Instant,
+    behind_since: Instant,
+    /// Like `behind_since`, but only while the follower is working on entries. A refusal or a snapshot clears it.
+    syncing_since: Option<Instant>,
 }
 
 /// The followers of one replica that have not acknowledged all entries that were sent to them.
@@ -28,21 +30,38 @@ impl Stalls {
     pub fn sent(&mut self, replica: u64, leader: LeaderId, index: u64, now: Instant) {
         self.waiting.retain(|stall| stall.leader >= leader);
         match self.waiting.iter_mut().find(|stall| stall.replica == replica && stall.leader == leader) {
-            Some(stall) => stall.index = stall.index.max(index),
-            None => self.waiting.push(Stall { replica, leader, index, since: now }),
+            Some(stall) if stall.syncing_since.is_some() => stall.index = stall.index.max(index),
+            Some(stall) => (stall.index, stall.syncing_since) = (index, Some(now)),
+            None => self.waiting.push(Stall {
+                replica,
+                leader,
+                index,
+                behind_since: now,
+                syncing_since: Some(now),
+            }),
         }
     }
 
     /// Records that the follower has synced the entries up to `index`.
     pub fn acknowledged(&mut self, replica: u64, index: u64, now: Instant) {
         self.refusing.retain(|refusing| *refusing != replica);
+        self.matched(replica, index);
+        for stall in self.waiting.iter_mut().filter(|stall| stall.replica == replica) {
+            (stall.behind_since, stall.syncing_since) = (now, stall.syncing_since.and(Some(now)));
+        }
+    }
+
+    /// Records that the follower has the entries up to `index`, for example from a snapshot.
+    pub fn matched(&mut self, replica: u64, index: u64) {
         self.waiting.retain(|stall| stall.replica != replica || stall.index > index);
-        self.waiting.iter_mut().filter(|stall| stall.replica == replica).for_each(|stall| stall.since = now);
     }
 
     /// Records that the follower rejected the entries or gets a snapshot instead, so it is not syncing them.
     pub fn cancel(&mut self, replica: u64) {
-        self.waiting.retain(|stall| stall.replica != replica);
+        self.waiting
+            .iter_mut()
+            .filter(|stall| stall.replica == replica)
+            .for_each(|stall| stall.syncing_since = None);
     }
 
     /// Records that the follower cannot take entries, for example because it has stopped or its disk is full.
@@ -60,8 +79,17 @@ impl Stalls {
 
     /// Returns since when a follower whose log matches up to `matched` has made no progress, if it has entries to sync.
     pub fn since(&self, replica: u64, leader: LeaderId, matched: Option<u64>) -> Option<Instant> {
-        let stall = self.waiting.iter().find(|stall| stall.replica == replica && stall.leader == leader)?;
-        (matched < Some(stall.index)).then_some(stall.since)
+        self.find(replica, leader, matched)?.syncing_since
+    }
+
+    /// Like `since`, but also for a follower that refuses the entries or is receiving a snapshot.
+    pub fn behind_since(&self, replica: u64, leader: LeaderId, matched: Option<u64>) -> Option<Instant> {
+        Some(self.find(replica, leader, matched)?.behind_since)
+    }
+
+    fn find(&self, replica: u64, leader: LeaderId, matched: Option<u64>) -> Option<&Stall> {
+        let stall = self.waiting.iter().find(|stall| stall.replica == replica && stall.leader == leader);
+        stall.filter(|stall| matched < Some(stall.index))
     }
 }
 
@@ -100,7 +128,9 @@ mod tests {
             (stalls.since(2, leader, None), stalls.has_refused(2), stalls.has_refused(3)),
             (None, true, false)
         );
+        stalls.sent(2, leader, 10, now + Duration::from_secs(5));
+        assert_eq!(stalls.behind_since(2, leader, None), Some(now), "sending again is no progress");
         stalls.acknowledged(2, 10, now);
-        assert!(!stalls.has_refused(2));
+        assert_eq!((stalls.has_refused(2), stalls.behind_since(2, leader, None)), (false, None));
     }
 }

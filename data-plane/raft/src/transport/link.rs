@@ -24,13 +24,15 @@ use tower::util::MapRequest;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_proto::v1::{ErrorCode, RaftBatch, RaftGroup, RaftMessage};
-use undb_runtime::rpc::{MESSAGE_BYTES_MAX, framing};
-use undb_runtime::{Backoff, Waiters};
+use undb_runtime::rpc::{MESSAGE_BYTES_MAX, TransferProgress, framing};
+use undb_runtime::{Backoff, CallDeadline, Waiters};
 
 /// A thousand groups have a message ready at the same moment.
 const QUEUE_LEN: usize = 4096;
 /// A smaller message takes no share of the link's budget. The length of each group's pipeline bounds their memory.
 const SHARE_BYTES_MIN: usize = 2 << 10;
+/// Progress postpones the deadline of an append at most this far. A link's whole budget then needs about 50 KB/s.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(600);
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_CAP: Duration = Duration::from_secs(1);
@@ -56,9 +58,9 @@ pub(crate) struct Dial {
 }
 
 impl Dial {
-    fn channel(&self) -> Result<AuthChannel, Status> {
+    fn channel(&self, progress: TransferProgress) -> Result<AuthChannel, Status> {
         let fallback = self.fallback.lock().clone();
-        self.peers.channel(self.store, &fallback)
+        self.peers.channel(self.store, &fallback, progress)
     }
 }
 
@@ -88,7 +90,7 @@ pub(crate) struct Answer {
     _share: Share,
 }
 
-/// The link ends the wait for an append `Peers::append_timeout` after it was sent.
+/// The link ends the wait for an append `Peers::append_timeout` after it was sent, or after a slow transfer last advanced.
 impl Future for Answer {
     type Output = Result<Body, LinkError>;
 
@@ -167,13 +169,15 @@ async fn run(dial: Dial, mut messages: mpsc::Receiver<Outgoing>) {
             continue;
         }
         metrics::counter!("undb_raft_link_connects_total", &labels).increment(1);
-        let up = connect(&dial).await;
+        let progress = TransferProgress::default();
+        let up = connect(&dial, progress.clone()).await;
         let status = match up {
             Ok((out, incoming)) => {
                 tracing::info!(store, lane = dial.traffic.name(), "link up");
                 let since = Instant::now();
-                let status =
-                    Session::new(&dial, labels.clone()).run(first, &mut messages, out, incoming).await;
+                let status = Session::new(&dial, labels.clone())
+                    .run(first, &mut messages, out, incoming, progress)
+                    .await;
                 if since.elapsed() > RETRY_CAP {
                     backoff.reset();
                 }
@@ -194,13 +198,13 @@ async fn run(dial: Dial, mut messages: mpsc::Receiver<Outgoing>) {
 
 type Up = (mpsc::Sender<framing::Pieces>, Streaming<RaftBatch>);
 
-async fn connect(dial: &Dial) -> Result<Up, Status> {
+async fn connect(dial: &Dial, progress: TransferProgress) -> Result<Up, Status> {
     let (out, batches) = mpsc::channel(1);
     // In place of tonic's body, whose buffer would stay as large as the largest message was.
     let mut body = framing::request(ReceiverStream::new(batches));
     let with_body =
         move |request: http::Request<tonic::body::Body>| request.map(|_| std::mem::take(&mut body));
-    let mut client = RaftTransportClient::new(MapRequest::new(dial.channel()?, with_body))
+    let mut client = RaftTransportClient::new(MapRequest::new(dial.channel(progress)?, with_body))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let exchange = client.exchange(futures::stream::empty::<RaftBatch>());
     match tokio::time::timeout(CONNECT_WITHIN, exchange).await {
@@ -234,11 +238,13 @@ impl Session {
         messages: &mut mpsc::Receiver<Outgoing>,
         out: mpsc::Sender<framing::Pieces>,
         incoming: Streaming<RaftBatch>,
+        progress: TransferProgress,
     ) -> Status {
+        let late = |_| Err(LinkError::TooLate(self.peers.append_timeout()));
         let status = tokio::select! {
             status = self.write(first, messages, out) => status,
             status = self.read(incoming) => status,
-            never = self.waiting.expire(|| Err(LinkError::TooLate(self.peers.append_timeout()))) => match never {},
+            never = self.waiting.expire_stalled(|| progress.latest(), late) => match never {},
         };
         self.waiting.end(|| Err(LinkError::Down { store: self.store, reason: status.message().to_owned() }));
         status
@@ -263,7 +269,8 @@ impl Session {
                     None => return Status::cancelled("the host is shutting down"),
                 },
             };
-            let (mut batch, deadline) = (Vec::new(), Instant::now() + self.peers.append_timeout());
+            let (mut batch, now, timeout) = (Vec::new(), Instant::now(), self.peers.append_timeout());
+            let deadline = CallDeadline { at: now + timeout, timeout, latest: now + TRANSFER_TIME_MAX };
             let mut bytes = self.pack(&mut batch, message, &mut next_id, deadline);
             while bytes < BATCH_BYTES_MAX && batch.len() < BATCH_LEN_MAX {
                 let Ok(message) = messages.try_recv() else { break };
@@ -287,7 +294,7 @@ impl Session {
         batch: &mut Vec<Request>,
         outgoing: Outgoing,
         next_id: &mut u64,
-        deadline: Instant,
+        deadline: CallDeadline,
     ) -> usize {
         let Outgoing { mut request, answer, .. } = outgoing;
         if answer.is_closed() {
@@ -302,7 +309,7 @@ impl Session {
             None => {}
         }
         // The callers of other requests have timers of their own.
-        self.waiting.add_until(request.message.id, answer, request.append.is_some().then_some(deadline));
+        self.waiting.add_with(request.message.id, answer, request.append.is_some().then_some(deadline));
         batch.push(request);
         bytes
     }

@@ -367,7 +367,10 @@ impl PendingAppend {
         let result = reply.into_result(prev, last)?;
         if let Ok(matched) = result {
             acknowledge(&client.acked, vote, matched);
-            client.pulse.memory().acknowledge(ack);
+            let mut memory = client.pulse.memory();
+            memory.acknowledge(ack);
+            matched.inspect(|synced| memory.stalls.matched(client.to, synced.index));
+            drop(memory);
             // Heartbeats and questions hold nothing up.
             if let Some(synced) = matched.filter(|_| last != prev) {
                 client.pulse.memory().stalls.acknowledged(client.to, synced.index, Instant::now());
@@ -499,7 +502,10 @@ impl Client {
             meta: codec::encode_snapshot_meta(&snapshot.meta),
         };
         let (out, chunks) = mpsc::channel(1);
-        let channel = self.peers.channel(self.member.store, &self.member.address).map_err(unreachable)?;
+        let channel = self
+            .peers
+            .channel(self.member.store, &self.member.address, Default::default())
+            .map_err(unreachable)?;
         let mut client = RaftTransportClient::new(channel);
         let mut request = tonic::Request::new(ReceiverStream::new(chunks));
         if cause == CopyCause::Planned {

@@ -16,13 +16,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use undb_proto::v1::RaftGroup;
 use undb_runtime::Credentials;
+use undb_runtime::rpc::TransferProgress;
 use undb_types::GroupId;
 
 // In unit tests, a channel may lead through a simulated network.
 #[cfg(test)]
-pub(super) use crate::fast_path::simulation::{AuthChannel, auth_channel};
+pub(super) use crate::fast_path::simulation::{AuthChannel, patient_channel_with};
 #[cfg(not(test))]
-pub(super) use undb_runtime::rpc::{AuthChannel, auth_channel};
+pub(super) use undb_runtime::rpc::{AuthChannel, patient_channel_with};
 
 /// What shares a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -97,11 +98,17 @@ impl Peers {
         link.clone()
     }
 
-    /// A new connection to a store.
-    pub fn channel(&self, store: u64, fallback: &str) -> Result<AuthChannel, Status> {
+    /// A new connection to a store. It lasts as long as bytes move, and reports slow transfers in `progress`.
+    pub fn channel(
+        &self,
+        store: u64,
+        fallback: &str,
+        progress: TransferProgress,
+    ) -> Result<AuthChannel, Status> {
         let address = self.inner.addresses.address(store, fallback);
         let address = address.ok_or_else(|| Status::unavailable("the store has no known address"))?;
-        auth_channel(&address, self.inner.credentials.clone()).map_err(|e| Status::unavailable(e.to_string()))
+        patient_channel_with(&address, self.inner.credentials.clone(), progress)
+            .map_err(|e| Status::unavailable(e.to_string()))
     }
 
     /// Returns an address without the cluster's name. A link adds the name for as long as its peer needs it.
@@ -119,7 +126,7 @@ impl Peers {
         &self.inner.cluster_id
     }
 
-    /// Returns how long the answer to an append is awaited. A follower may take long to sync, and the connection shows when
+    /// Returns how long the answer to an append is awaited while no transfer advances. A follower may take long to sync, and the connection shows when
     /// one is lost.
     pub fn append_timeout(&self) -> Duration {
         self.inner.append_timeout

@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use undb_proto::v1::DiskTrouble;
 use undb_runtime::{Shutdown, Tasks};
 
 /// Where the store is between its start and its end.
@@ -22,8 +23,10 @@ pub struct Lifecycle {
     pub beat_now: Notify,
     /// Leaders are being moved away; control gives it no new ones.
     pub stopping: AtomicBool,
-    /// It has lately given leaders away because its disk is slow (`slow.rs`).
+    /// Its disk has lately been slow or stalled, so it wants no leaders (`maintenance/disk_health.rs`).
     pub is_slow: AtomicBool,
+    /// What is wrong with its disk at the moment. Leaf lock.
+    pub disk_trouble: Mutex<DiskTrouble>,
     /// Sessions end.
     pub closing: CancellationToken,
     /// Why the store ends; the first reason stays.
@@ -45,6 +48,7 @@ impl Lifecycle {
             beat_now: Notify::new(),
             stopping: AtomicBool::new(false),
             is_slow: AtomicBool::new(false),
+            disk_trouble: Mutex::default(),
             closing: CancellationToken::new(),
             fatal: Mutex::new(None),
             concerns: undb_runtime::Concerns::default(),

@@ -202,6 +202,7 @@ impl HeartbeatSender {
             replicas_left_out: left_out.replicas,
             left_out_id_max: left_out.id_max,
             to_worker: control.is_worker,
+            unreachable_store_ids: self.host.unreachable_stores(),
             log_mark: self.host.log_mark().filter(|_| control.has_checked_log_mark.load(Ordering::Relaxed)),
             trust_version: self.guard.verifier().version(),
             ..Default::default()

@@ -8,11 +8,13 @@ use crate::storage::disks::DiskMonitor;
 use std::sync::Arc;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
+use undb_raft::Host;
 
 /// Reports replicas when cluster control asks for them.
 pub struct ReplicaLister {
     pub config: Arc<Config>,
     pub lifecycle: Arc<Lifecycle>,
+    pub host: Host,
     pub disks: Arc<DiskMonitor>,
     pub replicas: Arc<ReplicaRegistry>,
 }
@@ -49,6 +51,8 @@ impl ReplicaLister {
             return v1::ListReplicasResponse { error, ..Default::default() };
         }
         word.stopping = self.lifecycle.is_stopping();
-        v1::ListReplicasResponse { replicas, store: Some(word), ..Default::default() }
+        word.is_disk_stalled = *self.lifecycle.disk_trouble.lock() == v1::DiskTrouble::Stalled;
+        let unreachable_store_ids = self.host.unreachable_stores();
+        v1::ListReplicasResponse { replicas, store: Some(word), unreachable_store_ids, ..Default::default() }
     }
 }

@@ -77,6 +77,7 @@ impl StatsCollector {
             segments: self.log.segment_count() as u64,
             disk_full: self.disk.refuses(),
             disk_slow: self.lifecycle.is_slow.load(Ordering::Relaxed),
+            disk_trouble: (*self.lifecycle.disk_trouble.lock()).into(),
             trash_bytes: self.trash.bytes(),
             level: undb_types::LEVEL,
             level_kept: self.level_tracker.kept(),

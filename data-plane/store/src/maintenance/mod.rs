@@ -4,10 +4,10 @@ mod agenda;
 pub(crate) mod collect;
 pub(crate) mod compact;
 pub(crate) mod compare;
+pub(crate) mod disk_health;
 pub(crate) mod maintain;
 pub(crate) mod memory;
 mod request_ids;
-pub(crate) mod slow;
 pub(crate) mod tend;
 pub(crate) mod watchdog;
 

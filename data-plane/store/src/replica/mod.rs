@@ -353,6 +353,7 @@ impl Replica {
                 return v1::ReplicaReport {
                     shard,
                     replica_id,
+                    is_damaged: !fault.is_empty() && !self.may_pass(),
                     fault,
                     is_unborn,
                     catching_up,
@@ -410,6 +411,7 @@ impl Replica {
             options: status.is_leader.then(|| options.reported(open.machine.shard())).flatten(),
             // Said at once; whether it can be opened again shows later.
             fault: status.fatal.unwrap_or_default(),
+            is_damaged: false,
         }
     }
 }
@@ -426,6 +428,7 @@ fn peers(status: &GroupStatus) -> Vec<v1::PeerProgress> {
         match_index: peer.matched.unwrap_or(0),
         last_ack_ms_ago: peer.ack_age.map_or(u64::MAX, |age| age.as_millis() as u64),
         asleep_on_store_id: if peer.is_asleep { peer.store } else { 0 },
+        is_stalled: peer.is_stalled,
     };
     status.peers.iter().map(progress).collect()
 }

@@ -31,9 +31,9 @@ use crate::maintenance::PurgeState;
 use crate::maintenance::collect::GarbageCollector;
 use crate::maintenance::compact::ManualCompactor;
 use crate::maintenance::compare::ConsistencyChecker;
+use crate::maintenance::disk_health::DiskHealth;
 use crate::maintenance::maintain::EngineMaintenance;
 use crate::maintenance::memory::{Budgets, MemoryController};
-use crate::maintenance::slow::SlowDiskDetector;
 use crate::maintenance::tend::{LOOKS_MAX, ReplicaTicker};
 use crate::maintenance::watchdog::Watchdog;
 use crate::replica::apply::witness::SLICES_MAX;
@@ -315,6 +315,7 @@ impl ServiceLayer {
             addresses,
             participant,
             peers: Default::default(),
+            detours: Default::default(),
             leaders: Default::default(),
             control: Default::default(),
             key_lookups: Semaphore::new(LOOKUPS_MAX)
@@ -436,7 +437,7 @@ pub(super) struct MaintenanceLayer {
     pub checker: Arc<ConsistencyChecker>,
     pub ticker: Arc<ReplicaTicker>,
     pub memory_controller: Arc<MemoryController>,
-    pub slow_disk: Arc<SlowDiskDetector>,
+    pub disk_health: Arc<DiskHealth>,
 }
 
 impl MaintenanceLayer {
@@ -507,7 +508,7 @@ impl MaintenanceLayer {
         });
         let memory_controller =
             part!(MemoryController { config, names, lifecycle, home, log, engine, intake, replicas, feeds });
-        let slow_disk = part!(SlowDiskDetector { config, names, lifecycle, log, host, replicas });
+        let disk_health = part!(DiskHealth { config, names, lifecycle, disk, log, host, replicas });
         Self {
             keys,
             trash_collector,
@@ -518,7 +519,7 @@ impl MaintenanceLayer {
             checker,
             ticker,
             memory_controller,
-            slow_disk,
+            disk_health,
         }
     }
 }
@@ -568,7 +569,7 @@ impl ControlLayer {
             level_tracker,
             stats
         });
-        let lister = part!(ReplicaLister { config, lifecycle, disks, replicas });
+        let lister = part!(ReplicaLister { config, lifecycle, host, disks, replicas });
         let shard_admin =
             part!(ShardAdmin { config, names, log, host, addresses, rules, replicas, cleaner, authority });
         let replica_admin = part!(ReplicaAdmin {

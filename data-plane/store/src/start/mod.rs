@@ -22,6 +22,7 @@ use crate::maintenance::memory::{Budgets, beside_cache_tier};
 use crate::service::bulk;
 use crate::service::changes::server::ChangesServer;
 use crate::service::export::ExportServer;
+use crate::service::forward::Forwarder;
 use crate::service::kv::server::KvServer;
 use crate::service::relay::RelayServer;
 use crate::storage::open_files::OpenFileLimits;
@@ -354,6 +355,7 @@ fn serve(
     let inventory = InventoryServer::new(InventoryService { inventory: commands.inventory.clone() });
     let bulk = BulkServer::new(bulk::BulkService { bulk: services.bulk.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
+    let forwarder = Forwarder::new(store.host.clone(), store.addresses.clone(), &store.lifecycle.concerns);
     let entrance = crate::admission::seats::entrance(&store.config, &store.guard, checks.client);
     let guard = store.guard.clone();
     let internal = undb_guard::noting(checks.internal, move |refusal| guard.note(refusal));
@@ -361,6 +363,7 @@ fn serve(
         .add_service(InterceptedService::new(ExportServer::new(services.exporter.clone()), entrance.clone()))
         .add_service(InterceptedService::new(changes, entrance.clone()))
         .add_service(InterceptedService::new(RelayServer(services.relays.clone()), entrance.clone()))
+        .add_service(InterceptedService::new(forwarder, entrance.clone()))
         .add_service(InterceptedService::new(bulk, entrance))
         .add_service(InterceptedService::new(admin, internal.clone()))
         .add_service(InterceptedService::new(inventory, internal.clone()))
@@ -402,7 +405,7 @@ fn look_after(
         ("loads", services.cleaner.clone().keep_loads().boxed()),
         ("collect", maintenance.collector.clone().collect().boxed()),
         ("compare", maintenance.checker.clone().compare().boxed()),
-        ("slow disk", maintenance.slow_disk.clone().shed_leaders_while_slow().boxed()),
+        ("disk health", maintenance.disk_health.clone().watch_disk().boxed()),
         ("backup leases", services.leases.clone().expire_backup_leases().boxed()),
         ("trash", maintenance.trash_collector.clone().empty_trash().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),

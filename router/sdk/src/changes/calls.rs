@@ -203,13 +203,20 @@ impl StoreSource {
     /// Opens a call on a connection of its own, so that it does not delay the client's reads and writes.
     async fn open(&self, requests: Requests) -> Result<Response<Streaming<ChangesResponse>>> {
         let core = &self.table.core;
-        let channel = rpc::patient_channel(&self.address, core.credentials.clone())
-            .map_err(|error| self.broken(&error.to_string()))?;
-        let mut client = ChangesClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
+        let (channel, origin) =
+            core.store_channel(self.store, &self.address).map_err(|error| self.broken(&error.to_string()))?;
+        let mut client =
+            ChangesClient::with_origin(channel, origin).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let issued = core.ticket(self.table.name()).await?;
         match client.read(showing(issued.as_deref(), UnboundedReceiverStream::new(requests))).await {
             Ok(call) => Ok(call),
-            Err(status) => Err(core.after_refusal(issued, Error::from_status(&status)).await),
+            Err(status) => {
+                // Only an error of the transport has a source.
+                if std::error::Error::source(&status).is_some() {
+                    core.search_detour(&self.table.route.current(), self.store, issued.as_deref());
+                }
+                Err(core.after_refusal(issued, Error::from_status(&status)).await)
+            }
         }
     }
 

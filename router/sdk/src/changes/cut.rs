@@ -6,8 +6,12 @@ use super::{ChangeCursor, ChangeStream, Source};
 use crate::table::unfit;
 use crate::{Error, ErrorCode, Result, Table};
 use futures::{StreamExt, TryStreamExt, stream};
+use std::time::Duration;
 use undb_proto::v1::ChangeBoundsRequest;
 use undb_types::{KeyRange, Positions};
+
+/// A shard raises its clock at once, but answers only when its older transactions have finished.
+const RAISE_CLOCKS_WITHIN: Duration = Duration::from_secs(10);
 
 impl Table {
     /// Starts or renews a lease, under which every shard records its changes. Returns false if a shard records none,
@@ -15,7 +19,21 @@ impl Table {
     #[doc(hidden)]
     pub async fn renew_backup_lease(&self, backup_lease: u64) -> Result<bool> {
         let shards = self.ask_every_shard(ChangeBoundsRequest { backup_lease, ..Default::default() }).await?;
-        Ok(shards.iter().all(|shard| shard.bounds.is_tracked || shard.bounds.is_leased))
+        // A merge keeps the higher floor, so a position from now on must be above the floors of all shards.
+        let bounds = || {
+            shards.iter().map(|shard| &shard.bounds).filter(|bounds| bounds.is_tracked || bounds.is_leased)
+        };
+        let floor = bounds().map(|bounds| bounds.floor).max().unwrap_or(0);
+        if bounds().any(|bounds| bounds.clock < floor) {
+            let close_cut = if bounds().all(|bounds| bounds.is_leased) { floor } else { 0 };
+            let raise = self.ask_every_shard(ChangeBoundsRequest {
+                close_cut,
+                is_opening: true,
+                ..Default::default()
+            });
+            let _matters_only_in_a_merge = tokio::time::timeout(RAISE_CLOCKS_WITHIN, raise).await;
+        }
+        Ok(bounds().count() == shards.len())
     }
 
     /// Ends a lease before it expires.

@@ -340,6 +340,11 @@ impl RouteTable {
         self.stores.get(&store).map(String::as_str)
     }
 
+    /// Returns the ID and the address of each store of the table.
+    pub fn addresses(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.stores.iter().map(|(store, address)| (*store, address.as_str()))
+    }
+
     /// None: it has none.
     pub fn zone(&self, store: u64) -> Option<&str> {
         self.zones.get(&store).map(String::as_str)

@@ -31,7 +31,7 @@ mod network;
 mod scenario;
 mod store;
 
-pub(crate) use network::{AuthChannel, auth_channel, is_running};
+pub(crate) use network::{AuthChannel, is_running, patient_channel_with};
 
 use std::collections::BTreeMap;
 use std::ops::Range;

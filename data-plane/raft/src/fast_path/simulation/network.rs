@@ -39,9 +39,13 @@ pub(crate) fn is_running() -> bool {
 pub(crate) type AuthChannel = BoxService<Request<Body>, Response<Body>, Status>;
 
 /// Returns a channel through this thread's simulated network, or a real channel if there is none.
-pub(crate) fn auth_channel(address: &str, credentials: Credentials) -> Result<AuthChannel, RuntimeError> {
+pub(crate) fn patient_channel_with(
+    address: &str,
+    credentials: Credentials,
+    progress: rpc::TransferProgress,
+) -> Result<AuthChannel, RuntimeError> {
     let Some(network) = CURRENT.with_borrow(Weak::upgrade).map(Network) else {
-        let real = rpc::auth_channel(address, credentials)?;
+        let real = rpc::patient_channel_with(address, credentials, progress)?;
         let real = ServiceExt::<Request<Body>>::map_response(real, |response| response.map(Body::new));
         return Ok(BoxService::new(real.map_err(|error| Status::from_error(error.into()))));
     };

@@ -1,6 +1,7 @@
 //! The Kv sessions in which this store sends the steps of transactions and snapshots to other stores.
 //!
 //! There is one session for each store, which is opened on first use. The steps that are queued together share a message.
+//! While the link to a store is broken, its session leads through a third store.
 
 use super::route::StepSender;
 use foldhash::HashMap;
@@ -10,8 +11,10 @@ use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Status;
 use undb_proto::v1::kv_client::KvClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
@@ -19,6 +22,8 @@ use undb_runtime::rpc;
 
 /// A message takes no further step once it has this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
+/// A session that takes longer to open is given up, so that the next step can take a detour.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sessions by store. Leaf lock.
 #[derive(Default)]
@@ -89,11 +94,21 @@ impl StepSender {
     /// Returns the session with a store, or `None` if its address is unknown.
     fn peer(&self, store_id: u64) -> Option<Arc<Peer>> {
         let address = self.addresses.get(store_id)?;
-        let known = self.peers.0.lock().get(&store_id).cloned();
-        if let Some(peer) = known.filter(|peer| peer.address == address && peer.waiting.lock().is_some()) {
+        let known = self.peers.0.lock().get(&store_id).cloned().filter(|peer| peer.address == address);
+        let has_failed = known.as_ref().is_some_and(|peer| peer.waiting.lock().is_none());
+        if let Some(peer) = known.filter(|_| !has_failed) {
             return Some(peer);
         }
-        let channel = rpc::auth_channel(&address, self.host.credentials()).ok()?;
+        // The last session has failed, or Raft has noticed a failure first.
+        if has_failed || self.host.is_silent(store_id) {
+            let (stores, _) = self.addresses.all();
+            let others =
+                stores.iter().filter(|(id, _)| **id != self.names.store_id && !self.host.is_silent(**id));
+            let others = others.map(|(id, address)| (*id, address.as_str()));
+            self.detours.search(store_id, &address, self.host.credentials(), others);
+        }
+        let channel = self.detours.channel(store_id, &address, self.host.credentials(), Default::default());
+        let client = channel.map(|(channel, origin)| KvClient::with_origin(channel, origin)).ok()?;
         let (requests, queued) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Some(HashMap::default())));
         let peer = Arc::new(Peer { address, requests, last_id: AtomicU64::new(0), waiting: waiting.clone() });
@@ -101,8 +116,7 @@ impl StepSender {
         self.peers.0.lock().insert(store_id, peer.clone());
         let closing = self.lifecycle.closing.clone();
         self.lifecycle.tasks.spawn("transaction peer", async move {
-            if let Some(Err(status)) = closing.run_until_cancelled(converse(channel, queued, &waiting)).await
-            {
+            if let Some(Err(status)) = closing.run_until_cancelled(converse(client, queued, &waiting)).await {
                 tracing::debug!(peer = store_id, %status, "a session for transactions has ended");
             }
             *waiting.lock() = None;
@@ -123,10 +137,10 @@ impl Peers {
 }
 
 async fn converse(
-    channel: rpc::AuthChannel,
+    client: KvClient<rpc::AuthChannel>,
     queued: mpsc::UnboundedReceiver<v1::KvRequest>,
     waiting: &Waiting,
-) -> Result<(), tonic::Status> {
+) -> Result<(), Status> {
     let messages = stream::unfold(queued, |mut queued| async move {
         let first = undb_raft::after_turn(queued.recv()).await?;
         let (mut bytes, mut requests) = (first.encoded_len(), vec![first]);
@@ -138,8 +152,9 @@ async fn converse(
         }
         Some((v1::KvRequests { requests }, queued))
     });
-    let mut client = KvClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-    let mut responses = client.session(messages).await?.into_inner();
+    let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
+    let opened = timeout(OPEN_TIMEOUT, client.session(messages)).await;
+    let mut responses = opened.map_err(|_| Status::unavailable("the session did not open"))??.into_inner();
     while let Some(message) = responses.message().await? {
         for response in message.responses {
             let caller = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&response.id));

@@ -68,6 +68,7 @@ pub struct StepSender {
     pub addresses: Arc<Addresses>,
     pub participant: Arc<TransactionParticipant>,
     pub peers: Peers,
+    pub detours: undb_runtime::rpc::Detours,
     /// The leaders that were found on another store than a hint named first, by shard. Leaf lock.
     pub leaders: Mutex<HashMap<u64, u64>>,
     pub control: OnceLock<Arc<Control>>,
