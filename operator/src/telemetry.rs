@@ -75,13 +75,15 @@ pub fn decided(source: Source, decision: Decision, reason: &str) {
 
 /// Reasons cross the wire as text; labels come from a closed set.
 fn known_reason(reason: &str) -> &'static str {
-    const KNOWN: [&str; 17] = [
+    const KNOWN: [&str; 19] = [
         "",
         "BeingCreated",
         "NoLeaderKnown",
         "StaleObservation",
         "ConfigChangeInProgress",
         "ReplicaLagging",
+        "DiskStalled",
+        "LinkBroken",
         "StoreSilent",
         "StoreDown",
         "UnderLease",

@@ -8,6 +8,7 @@ mod plan_balance;
 mod plan_converges;
 mod plan_cut_over;
 mod plan_founds;
+mod plan_impaired;
 mod plan_intercepts;
 mod plan_migrates;
 mod plan_purges;

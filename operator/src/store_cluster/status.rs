@@ -33,7 +33,15 @@ pub(super) const BLOCKED: &str = "DisruptionBlocked";
 /// Every healthy restart is refused for a while, until leaders have moved and replicas have caught up.
 const ROUTINE_WAIT_MS: u64 = 120_000;
 /// Reasons of the gate that are not routine, unless a store is under a lease.
-const FAILURES: [&str; 5] = ["StoreDown", "StoreSilent", "TooFewVoters", "SingleReplicaTable", NO_TARGET];
+const FAILURES: [&str; 7] = [
+    "StoreDown",
+    "StoreSilent",
+    "DiskStalled",
+    "LinkBroken",
+    "TooFewVoters",
+    "SingleReplicaTable",
+    NO_TARGET,
+];
 
 /// Reasons of errors that last until an administrator acts.
 const STALLING_ERRORS: [&str; 3] = ["InvalidSpec", "NameInUse", "AdmissionRefused"];

@@ -103,6 +103,7 @@ impl Inquiry {
             }
         }
         let mut said = store_seen(&reports, answer.store.unwrap_or_default(), asked_ms);
+        said.unreachable.extend(&answer.unreachable_store_ids);
         let wanted = call.shards.iter().flatten().filter_map(|id| listed(state, *id, call.store_id));
         said.faulty.extend(wanted.filter(|replica_id| !said.held.contains(replica_id)));
         // The second answer is about some replicas only: it adds what is wrong, and makes nothing newer.
@@ -171,6 +172,8 @@ fn store_seen(reports: &BTreeMap<u64, &v1::ReplicaReport>, word: v1::StoreWord, 
         tables: shards.map(|shard| (shard.shard_id, shard.table_id)).collect(),
         capacity_bytes: word.capacity_bytes,
         free_bytes: word.free_bytes,
+        is_disk_stalled: word.is_disk_stalled,
+        unreachable: BTreeSet::new(),
     }
 }
 
@@ -205,5 +208,6 @@ pub(super) fn leader_report(report: &v1::ReplicaReport, at_ms: u64) -> Option<Le
         changing: report.change_pending || report.joint && !halves,
         live_bytes: report.live_bytes,
         peers: report.peers.iter().map(progress).collect(),
+        stalled: report.peers.iter().filter(|peer| peer.is_stalled).map(|peer| peer.replica_id).collect(),
     })
 }

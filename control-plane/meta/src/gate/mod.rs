@@ -16,6 +16,7 @@
 //! - in each half of its configuration, voters on other stores that serve, that have caught up as the
 //!   leader said twice, and that are under no other lease (expired ones included), are a quorum and at
 //!   least the table's `min_available`; to acquire, also a quorum of whichever stay when the table is to have fewer;
+//! - those voters can acknowledge writes (`impairment`), and one of them reaches enough of the others to lead;
 //! - to stop: the leader is on another store, by its own report; REMOVE: no replica is left.
 //!
 //! A replica that a store has and metadata does not list blocks until its leader says that it is no member. One of a
@@ -53,11 +54,11 @@ pub use observe::{LeaderReport, Observations, Progress, ShardSeen, StoreSeen};
 pub use proven::{proven_up, some_proven_up};
 pub use waves::{Roll, Wave, Waves, waves};
 
-use crate::State;
 use crate::concerned::shards_on;
 use crate::destruction::StoreHolds;
 use crate::plan::Now;
 use crate::state::{range_of, shard_of};
+use crate::{Impairment, State};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, DisruptionKind, StoreState};
 
@@ -167,6 +168,8 @@ pub enum Reason {
     UnknownShard(u64),
     #[error("replica {0} has not caught up")]
     ReplicaLagging(u64),
+    #[error(transparent)]
+    Impaired(Impairment),
     #[error("store {0} has not sent a heartbeat recently")]
     StoreSilent(u64),
     #[error("store {0} does not serve it")]
@@ -198,7 +201,9 @@ impl Reason {
             Self::ConfigChangeInProgress => "ConfigChangeInProgress",
             Self::RangeChangeInProgress => "RangeChangeInProgress",
             Self::UnknownShard(_) => "UnknownShard",
-            Self::ReplicaLagging(_) => "ReplicaLagging",
+            Self::ReplicaLagging(_) | Self::Impaired(Impairment::NotAcknowledging(_)) => "ReplicaLagging",
+            Self::Impaired(Impairment::DiskStalled(_)) => "DiskStalled",
+            Self::Impaired(Impairment::LinkBroken { .. }) => "LinkBroken",
             Self::StoreSilent(_) => "StoreSilent",
             Self::StoreDown(_) => "StoreDown",
             Self::UnderLease(_) => "UnderLease",

@@ -4,6 +4,7 @@
 //! at which its author made it.
 
 use super::Settings;
+use crate::impairment::StoreConditions;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_types::Epoch;
 
@@ -33,6 +34,8 @@ pub struct LeaderReport {
     pub changing: bool,
     pub live_bytes: u64,
     pub peers: BTreeMap<u64, Progress>,
+    /// The replicas that lack entries, and have acknowledged none of them for several seconds.
+    pub stalled: BTreeSet<u64>,
 }
 
 impl LeaderReport {
@@ -101,6 +104,9 @@ pub struct StoreSeen {
     /// 0: unknown.
     pub capacity_bytes: u64,
     pub free_bytes: u64,
+    pub is_disk_stalled: bool,
+    /// The stores that do not answer it.
+    pub unreachable: BTreeSet<u64>,
 }
 
 /// All of it.
@@ -109,6 +115,17 @@ pub struct Observations {
     pub(super) started_ms: u64,
     shards: BTreeMap<u64, ShardSeen>,
     stores: BTreeMap<u64, StoreSeen>,
+}
+
+impl StoreConditions for Observations {
+    fn is_disk_stalled(&self, store_id: u64) -> bool {
+        self.store(store_id).is_some_and(|seen| seen.is_disk_stalled)
+    }
+
+    fn is_link_broken(&self, from: u64, to: u64) -> bool {
+        self.store(from).is_some_and(|seen| seen.unreachable.contains(&to))
+            && self.store(to).is_some_and(|seen| seen.serving)
+    }
 }
 
 impl Observations {

@@ -2,6 +2,7 @@
 
 use super::{Cause, Gate, LeaderReport, Reason, Rule, ShardSeen, Step};
 use crate::apply::is_reshaping;
+use crate::impairment::{Impairment, StoreConditions};
 use crate::state::{epoch_of, shard_of};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, DisruptionKind, Role, StoreState, TableState};
@@ -126,11 +127,11 @@ impl Gate<'_> {
         };
         let min_available = table.map_or(usize::MAX, min_available);
         let needed = if self.applies(Rule::MinAvailable) { quorum.max(min_available) } else { quorum };
-        let mut remaining = 0;
+        let mut stores = Vec::new();
         let mut first = None;
         for replica_id in half {
             match self.check_voter(led, *replica_id) {
-                Ok(true) => remaining += 1,
+                Ok(true) => stores.extend(led.report.stores.get(replica_id)),
                 Ok(false) => {}
                 // A lease passes by itself. Who waits must hear of what does not, or two of a wave wait for each other.
                 Err(cause @ (Reason::StoreDown(_) | Reason::StoreSilent(_), _))
@@ -141,8 +142,9 @@ impl Gate<'_> {
                 Err(cause) => first = first.or(Some(cause)),
             }
         }
+        let remaining = stores.len();
         if remaining >= needed {
-            return Ok(());
+            return self.check_connected(&stores, needed);
         }
         // Who is out for another reason than this question explains most; else there are too few at all.
         let few = match table.is_some_and(|t| t.replication == 1) {
@@ -150,6 +152,18 @@ impl Gate<'_> {
             false => Reason::TooFewVoters { remaining, needed },
         };
         Err(first.unwrap_or((few, None)))
+    }
+
+    /// The present leader may be the only store that reaches all the others.
+    fn check_connected(&self, stores: &[u64], needed: usize) -> Result<(), Cause> {
+        let unreachable = |from: u64| stores.iter().filter(move |to| self.seen.is_link_broken(from, **to));
+        if stores.iter().any(|from| stores.len() - unreachable(*from).count() >= needed) {
+            return Ok(());
+        }
+        let broken = stores
+            .iter()
+            .find_map(|&from| Some(Impairment::LinkBroken { from, to: *unreachable(from).next()? }));
+        broken.map_or(Ok(()), |link| Err((Reason::Impaired(link), None)))
     }
 
     /// True when a voter counts; false when it is on a store asked for; or why it does not count.
@@ -164,6 +178,10 @@ impl Gate<'_> {
             return Err((Reason::UnderLease(store_id), None));
         }
         self.check_serves(store_id, replica_id)?;
+        let is_stalled = led.report.stalled.contains(&replica_id);
+        if let Some(impairment) = self.seen.impairment(store_id, led.report.store_id(), is_stalled) {
+            return Err((Reason::Impaired(impairment), None));
+        }
         if self.caught_up(led, replica_id) {
             return Ok(true);
         }

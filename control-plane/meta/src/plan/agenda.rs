@@ -60,6 +60,9 @@ struct Standing {
     said: Option<(bool, bool)>,
     is_disconnected: bool,
     takes_more: bool,
+    takes_leaders: bool,
+    /// The stores to which its link is broken or was lately, and whether it is now.
+    link_faults: Vec<(u64, bool)>,
     refuses_copies: bool,
 }
 
@@ -265,6 +268,7 @@ fn is_half_made(record: &v1::ShardRecord) -> bool {
 impl Standing {
     fn of(view: &View<'_>, store: &v1::StoreRecord) -> Self {
         let id = store.store_id;
+        let faults = view.fresh(id).into_iter().flat_map(|seen| &seen.link_faults);
         Self {
             state: store.state,
             lease_phase: view.lease(id).map(|lease| (lease.lease_id, lease.phase)),
@@ -272,6 +276,8 @@ impl Standing {
             said: view.fresh(id).map(|seen| (seen.reported, seen.stopping)),
             is_disconnected: view.silent_ms(id) >= view.settings.disconnected_ms,
             takes_more: view.takes_more(id),
+            takes_leaders: view.takes_leaders(id),
+            link_faults: faults.map(|(to, fault)| (*to, fault.is_current)).collect(),
             refuses_copies: view.refuses_copies(id),
         }
     }

@@ -1,10 +1,12 @@
-//! Leaders that must go: away from stores that are being drained, that end, or that may be stopped.
+//! Leaders that must go: away from stores that are being drained, that end, or that may be stopped. A leader that cannot reach
+//! a member of its shard goes too, if another voter reaches all of them.
 //!
 //! To a voter that has caught up, on a store under no lease: the one that leads least.
 //!
 //! One that is just back will do, so a roll is not slowed by suspicion.
 
 use super::{Action, LeaderView, Planner, View};
+use crate::impairment::{Impairment, StoreConditions};
 use crate::state::shard_of;
 use std::collections::BTreeMap;
 use undb_proto::v1::{self, DisruptionPhase as Phase, Role, StoreState};
@@ -42,21 +44,36 @@ impl Planner<'_> {
             let Some(leader) = self.view.leader(shard_of(record).shard_id) else { continue };
             if let Some(reason) = self.view.leaders_leave(leader.store_id) {
                 self.hand_over(shard_of(record), &leader, &reason);
+            } else if let Some(reason) = self.why_better_connected(shard_of(record), &leader) {
+                self.hand_over(shard_of(record), &leader, &reason);
             }
         }
     }
 
+    fn why_better_connected(&self, shard: &v1::Shard, leader: &LeaderView<'_>) -> Option<String> {
+        let (view, from) = (&self.view, leader.store_id);
+        let to = shard.replicas.iter().map(|r| r.store_id).find(|to| view.is_link_broken(from, *to))?;
+        let is_better = |r: &v1::Replica| self.can_succeed(leader, r) && self.is_preferred(shard, r.store_id);
+        shard.replicas.iter().any(is_better).then(|| Impairment::LinkBroken { from, to }.to_string())
+    }
+
+    fn can_succeed(&self, leader: &LeaderView<'_>, replica: &v1::Replica) -> bool {
+        replica.role() == Role::Voter
+            && replica.replica_id != leader.report.replica_id
+            && self.view.may_lead(replica.store_id)
+            && self.caught_up(leader, replica.replica_id)
+    }
+
+    fn is_preferred(&self, shard: &v1::Shard, store_id: u64) -> bool {
+        self.view.takes_leaders(store_id) && self.view.reaches_members(store_id, shard)
+    }
+
     /// Moves the leader to a voter that has caught up.
     pub(super) fn hand_over(&mut self, shard: &v1::Shard, leader: &LeaderView<'_>, reason: &str) {
-        let fit = |r: &&v1::Replica| {
-            r.role() == Role::Voter
-                && r.replica_id != leader.report.replica_id
-                && self.view.may_lead(r.store_id)
-                && self.caught_up(leader, r.replica_id)
-        };
+        let fit = |r: &&v1::Replica| self.can_succeed(leader, r);
         let rank = |r: &&v1::Replica| {
             let led = self.led.get(&r.store_id).copied().unwrap_or(0);
-            (!self.view.takes_more(r.store_id), led, r.store_id)
+            (!self.is_preferred(shard, r.store_id), !self.view.takes_leaders(r.store_id), led, r.store_id)
         };
         let Some(to) = shard.replicas.iter().filter(fit).min_by_key(rank).copied() else {
             let text = "the leader cannot be transferred: no other voter has caught up on a store that \

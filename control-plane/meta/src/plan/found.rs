@@ -27,7 +27,7 @@ impl View<'_> {
 impl Planner<'_> {
     /// Puts the store first that leads least.
     pub(super) fn founder_first(&mut self, mut stores: Vec<u64>) -> Vec<u64> {
-        let rank = |id: u64| (!self.view.takes_more(id), self.led.get(&id).copied().unwrap_or(0));
+        let rank = |id: u64| (!self.view.takes_leaders(id), self.led.get(&id).copied().unwrap_or(0));
         if let Some(at) = (0..stores.len()).min_by_key(|at| rank(stores[*at])) {
             stores.swap(0, at);
             *self.led.entry(stores[0]).or_default() += 1;

@@ -143,6 +143,8 @@ impl Heard {
         let seen = self.observations.touch(beat.store_id, now_ms, settings.disconnected_ms);
         (seen.stopping, seen.clock_ms) = (beat.stopping, beat.clock_ms);
         (seen.stats, seen.replicas_left_out) = (beat.stats.unwrap_or_default(), beat.replicas_left_out);
+        seen.full_ms = seen.stats.disk_full.then_some(now_ms).or(seen.full_ms);
+        self.observations.note_unreachable(beat.store_id, &beat.unreachable_store_ids, now_ms, settings);
     }
 
     /// A leader of a higher term replaces one; within a term only its epoch moves.

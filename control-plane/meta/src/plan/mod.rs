@@ -36,6 +36,7 @@ mod agenda;
 mod balance;
 mod companions;
 mod compared;
+mod connectivity;
 mod destroy;
 mod evacuate;
 mod found;

@@ -7,7 +7,7 @@ use crate::destruction::is_superseded;
 use crate::id_map::IdSet;
 use crate::index::{list, unlist};
 use crate::{IdMap, State};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, StoreState};
 
 /// Longer than an election takes.
@@ -44,6 +44,10 @@ pub struct StoreSeen {
     pub replicas_left_out: u64,
     /// When it first and last refused to make a replica, and not just for now, with none made between.
     pub refused_ms: Option<(u64, u64)>,
+    /// Its broken links, by the store at the other end.
+    pub link_faults: BTreeMap<u64, super::connectivity::LinkFault>,
+    /// When it last said that its disk is full.
+    pub full_ms: Option<u64>,
 }
 
 impl StoreSeen {

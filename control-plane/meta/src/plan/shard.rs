@@ -392,21 +392,26 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Removes a voter whose data is missing, so that its own store can take the new replica. Returns false if there is
+    /// Removes a voter whose data is missing or damaged, so that its own store can take the new replica. Returns false if there is
     /// none, or if the remaining voters would not be a working majority of at least two.
     fn remove_for_rebuild(&mut self, shard: &v1::Shard) -> bool {
         let Some(leader) = self.view.leader(shard.shard_id) else { return false };
         let is_useless = |r: &&v1::Replica| {
-            self.view.lost_replica(r) == Some(Lost::Missing)
-                && self.view.may_lead(r.store_id)
-                && !self.caught_up(&leader, r.replica_id)
+            let is_damaged =
+                self.view.report(r.store_id, r.replica_id).is_some_and(|report| report.is_damaged);
+            let is_missing =
+                self.view.lost_replica(r) == Some(Lost::Missing) && !self.caught_up(&leader, r.replica_id);
+            (is_missing || is_damaged) && self.view.may_lead(r.store_id)
         };
         let Some((useless, actual)) = shard.replicas.iter().find(is_useless).zip(leader.shard()) else {
             return false;
         };
         let rest: Vec<v1::Replica> = shard.replicas.iter().filter(|r| *r != useless).copied().collect();
-        let works =
-            |r: &&v1::Replica| self.view.lost_replica(r).is_none() && self.caught_up(&leader, r.replica_id);
+        let works = |r: &&v1::Replica| {
+            self.view.lost_replica(r).is_none()
+                && self.caught_up(&leader, r.replica_id)
+                && self.view.impairment_of(r, Some(leader)).is_none()
+        };
         let is_safe = rest.iter().filter(works).count() > (rest.len() / 2).max(1);
         if is_safe {
             let reason = format!("its replica on store {} is rebuilt there", useless.store_id);

@@ -69,6 +69,7 @@ pub struct View<'a> {
     blind: bool,
     /// Sorted when somebody asks.
     by_table: Memo<Vec<&'a v1::ShardRecord>>,
+    pub(super) broken_links: OnceCell<BTreeMap<u64, BTreeSet<u64>>>,
 }
 
 impl<'a> View<'a> {
@@ -83,6 +84,7 @@ impl<'a> View<'a> {
             leases,
             blind: false,
             by_table: Memo(OnceCell::new()),
+            broken_links: OnceCell::new(),
         };
         let part: Vec<u64> = view.part().map(|s| s.store_id).collect();
         // A store under a lease is expected to be silent, and says nothing about us.
@@ -235,10 +237,17 @@ impl<'a> View<'a> {
         self.leases.get(&store_id).copied()
     }
 
-    /// True when new replicas and leaders may go to a store.
+    /// True when new replicas may go to a store.
     pub fn takes_more(&self, store_id: u64) -> bool {
         let is_sound = |seen: &StoreSeen| !self.is_suspect(seen) && !seen.stats.disk_slow;
-        self.may_lead(store_id) && self.fresh(store_id).is_some_and(is_sound)
+        self.may_lead(store_id) && self.fresh(store_id).is_some_and(is_sound) && !self.is_isolated(store_id)
+    }
+
+    /// Returns true if leaders may be balanced to a store. A disk that has been full lately may soon be full again.
+    pub fn takes_leaders(&self, store_id: u64) -> bool {
+        let is_recent = |at_ms: u64| self.now.monotonic_ms.saturating_sub(at_ms) < self.settings.suspect_ms;
+        let is_full = |seen: &StoreSeen| seen.stats.disk_full || seen.full_ms.is_some_and(is_recent);
+        self.takes_more(store_id) && !self.fresh(store_id).is_some_and(is_full)
     }
 
     /// True for a while after a store has refused copies again and again.
@@ -318,11 +327,13 @@ impl<'a> View<'a> {
         shard.replicas.iter().filter(stays).find_map(|r| Some((r.store_id, self.lease(r.store_id)?)))
     }
 
-    /// Voters whose stores are heard of, and that can vote.
+    /// Voters whose stores are heard of, and that can vote and acknowledge writes.
     pub fn live_voters(&self, record: &v1::ShardRecord) -> usize {
         let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
         let can_vote = |r: &v1::ReplicaReport| r.fault.is_empty() && !r.has_forgotten && !r.has_diverged;
-        voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(can_vote)).count()
+        let leader = self.leader(shard_of(record).shard_id);
+        let running = voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(can_vote));
+        running.filter(|r| self.impairment_of(r, leader).is_none()).count()
     }
 }
 

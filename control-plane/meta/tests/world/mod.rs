@@ -258,7 +258,7 @@ impl World {
                         replica_id: r.replica_id,
                         match_index: group.has.get(&r.replica_id).copied().unwrap_or(0),
                         last_ack_ms_ago: if self.holds(r) { 0 } else { u64::MAX },
-                        asleep_on_store_id: 0,
+                        ..Default::default()
                     })
                     .collect(),
                 ..Default::default()

@@ -3,7 +3,7 @@
 //!
 //! ## Invariant
 //! After `update` it is what a new one would be. So an entry may depend only on what `changes` watches: records, reports, nodes,
-//! and which stores are fresh; never on the time.
+//! and the condition of each fresh store; never on the time.
 
 use super::clocks::ShardClocks;
 use super::describe::{Health, health};
@@ -21,7 +21,8 @@ pub(super) struct Census {
     /// Copies, of the last call.
     state: State,
     observations: Observations,
-    fresh: BTreeSet<u64>,
+    /// Each fresh store, whether its disk is stalled, and the stores that it cannot reach.
+    fresh: BTreeSet<(u64, bool, Vec<u64>)>,
     nodes: Nodes,
     /// The stores whose node has changed since the last update.
     moved: BTreeSet<u64>,
@@ -94,11 +95,23 @@ impl Census {
     /// Shards and tables.
     fn changes(&mut self, view: &View<'_>) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let changed = view.state.changed_since(&self.state);
-        let fresh: BTreeSet<u64> =
-            view.state.stores().map(|store| store.store_id).filter(|id| view.is_fresh(*id)).collect();
+        let condition =
+            |id| (id, view.disk_trouble(id) == v1::DiskTrouble::Stalled, view.unreachable_from(id).collect());
+        let fresh: BTreeSet<_> = view
+            .state
+            .stores()
+            .map(|store| store.store_id)
+            .filter(|id| view.is_fresh(*id))
+            .map(condition)
+            .collect();
         let mut shards = BTreeSet::from_iter(view.observations.shards_changed_since(&self.observations));
         shards.extend(changed.shards);
-        for id in fresh.symmetric_difference(&self.fresh).chain(&changed.stores).chain(&self.moved) {
+        for id in fresh
+            .symmetric_difference(&self.fresh)
+            .map(|(id, ..)| id)
+            .chain(&changed.stores)
+            .chain(&self.moved)
+        {
             let listed = view.state.shards_on(*id).map(|record| &record.shard);
             let reports = view.observations.store(*id).into_iter().flat_map(|seen| seen.replicas.values());
             shards.extend(listed.chain(reports.map(|r| &r.shard)).flatten().map(|shard| shard.shard_id));

@@ -190,11 +190,10 @@ fn state_word(state: TableState) -> &'static str {
 /// A store's condition in a word, and why it is not fine.
 pub(super) fn store_condition(view: &View<'_>, store: &v1::StoreRecord) -> (&'static str, String) {
     let (condition, reason) = life(view, store);
-    match (is_full(view, store.store_id), reason.is_empty()) {
-        (false, _) => (condition, reason),
-        (true, true) => (condition, DISK_FULL.into()),
-        (true, false) => (condition, format!("{reason}; {DISK_FULL}")),
-    }
+    let mut reasons = Vec::from_iter(Some(reason).filter(|reason| !reason.is_empty()));
+    reasons.extend(is_full(view, store.store_id).then(|| DISK_FULL.to_owned()));
+    reasons.extend(super::health::impaired::reasons(view, store.store_id));
+    (condition, reasons.join("; "))
 }
 
 /// What a table waits for, by its condition, and what a person can do about it.
@@ -332,7 +331,13 @@ pub(super) fn shard_reason(
             )
         }
         () if live < table.replication as usize => {
-            format!("UnderReplicated: {live} of {} replicas answer", table.replication)
+            let leader = view.leader(shard.shard_id);
+            let running = shard.replicas.iter().filter(|replica| view.is_fresh(replica.store_id));
+            let why: String = running
+                .filter_map(|replica| view.impairment_of(replica, leader))
+                .map(|why| format!("; {why}"))
+                .collect();
+            format!("UnderReplicated: {live} of {} replicas answer{why}", table.replication)
         }
         () => String::new(),
     }

@@ -206,6 +206,9 @@ fn replica_line(view: &View<'_>, shard_id: u64, replica: &v1::Replica) -> String
     let is = match view.report(store_id, id) {
         None => "does not answer".into(),
         Some(report) if !report.fault.is_empty() => format!("does not serve: {}", report.fault),
+        Some(_) if let Some(impairment) = view.impairment_of(replica, leader) => {
+            format!("does not count: {impairment}")
+        }
         Some(report) => match leader {
             Some(leader) => {
                 format!("{} entries behind", leader.report.last_index.saturating_sub(report.last_index))

@@ -75,11 +75,13 @@ pub(super) fn answer(
     // No problem: nothing that waits for a healthy cluster is to wait for a database.
     let cold = status.meta.iter().map(|meta| meta.cold_backup_problem.clone()).find(|why| !why.is_empty());
     status.notes.extend(cold);
-    let is_slow =
-        |store: &&v1::StoreRecord| view.fresh(store.store_id).is_some_and(|seen| seen.stats.disk_slow);
-    status.notes.extend(view.part().filter(is_slow).take(NOTES_MAX).map(|store| {
+    let was_slow = |store: &&v1::StoreRecord| {
+        let stats = view.fresh(store.store_id).map(|seen| seen.stats);
+        stats.is_some_and(|stats| stats.disk_slow && stats.disk_trouble() == v1::DiskTrouble::None)
+    };
+    status.notes.extend(view.part().filter(was_slow).take(NOTES_MAX).map(|store| {
         format!(
-            "store {} transferred its leaders to other stores because its disk is slow; check the disk",
+            "store {} gets no leaders for a few minutes, because its disk was slow or stalled",
             store.store_id
         )
     }));

@@ -513,3 +513,35 @@ fn a_deleted_table_asks_for_a_quorum_only() {
     assert_eq!(world.restart(1), Ok(()));
     assert!(world.ask(DisruptionKind::Restart, &[1, 2]).is_err(), "its data is kept");
 }
+
+#[test]
+fn no_store_stops_beside_a_replica_that_cannot_acknowledge_writes() {
+    let mut world = World::new();
+    world.seen.note_store(3, StoreSeen { is_disk_stalled: true, ..store_seen(99_600, true) });
+    assert_eq!(world.restart(1), Err(Reason::Impaired(Impairment::DiskStalled(3))));
+    assert_eq!(world.restart(3), Ok(()), "a restart may cure it");
+
+    let mut world = World::new();
+    let stalled = world.replicas[2];
+    world.lead(2, |report| _ = report.stalled.insert(stalled));
+    assert_eq!(world.restart(1), Err(Reason::Impaired(Impairment::NotAcknowledging(3))));
+    assert_eq!(world.restart(3), Ok(()));
+}
+
+#[test]
+fn the_stores_that_remain_must_reach_each_other() {
+    let broken = |links: &[(u64, u64)], store: u64| {
+        let mut world = World::new();
+        for (from, to) in links {
+            world.seen.note_store(*from, StoreSeen { unreachable: [*to].into(), ..store_seen(99_600, true) });
+        }
+        world.restart(store)
+    };
+    let refusal = |from, to| Err(Reason::Impaired(Impairment::LinkBroken { from, to }));
+    assert_eq!(broken(&[(2, 3)], 1), refusal(2, 3));
+    assert_eq!(broken(&[(2, 3)], 3), Ok(()));
+    // The leader reaches both followers, but they do not reach each other.
+    assert_eq!(broken(&[(1, 3), (3, 1)], 2), refusal(1, 3));
+    assert_eq!(broken(&[(1, 3), (3, 1)], 1), Ok(()));
+    assert_eq!(broken(&[(1, 3)], 2), Ok(()), "store 3 can lead");
+}

@@ -115,6 +115,7 @@ fn healthy(state: &State, shard_id: u64, leader_store: u64, at_ms: u64) -> Leade
         voters: stores.keys().copied().collect(),
         peers: stores.keys().filter(|id| **id != leader.replica_id).map(|id| (*id, progress)).collect(),
         stores,
+        stalled: Default::default(),
         incoming: None,
         changing: false,
         live_bytes: 10,

@@ -426,6 +426,7 @@ impl Model {
                 stores: config.stores.clone(),
                 voters: config.voters.clone(),
                 incoming: config.incoming.clone(),
+                stalled: Default::default(),
                 changing: false,
                 live_bytes: 1,
                 peers: config.stores.keys().filter(|id| **id != leader).map(peer).collect(),

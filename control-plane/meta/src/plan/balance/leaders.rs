@@ -90,14 +90,14 @@ impl<'a> View<'a> {
     /// By StoreCluster, of the stores that are heard of.
     pub(super) fn leader_classes(&self, led: impl Fn(u64) -> u64) -> BTreeMap<&'a str, Class> {
         let mut sums: BTreeMap<&str, (f64, Class)> = BTreeMap::new();
-        for store in self.part().filter(|s| self.takes_more(s.store_id) || led(s.store_id) > 0) {
+        for store in self.part().filter(|s| self.takes_leaders(s.store_id) || led(s.store_id) > 0) {
             let id = store.store_id;
             let none = Class { led_min: f64::INFINITY, ..Class::default() };
             let (count, sum) = sums.entry(&store.store_cluster).or_insert((0.0, none));
             *count += 1.0;
             sum.led_mean += led(id) as f64;
             sum.load_mean += self.fresh(id).map_or(0.0, |seen| seen.stats.load_per_s as f64);
-            if self.takes_more(id) {
+            if self.takes_leaders(id) {
                 sum.led_min = sum.led_min.min(led(id) as f64);
             }
         }
@@ -132,7 +132,7 @@ impl Planner<'_> {
         let classes = self.view.leader_classes(led);
         let tally = |store: &v1::StoreRecord| {
             let id = store.store_id;
-            let takes = if self.view.takes_more(id) { self.view.settings.leader_moves_max } else { 0 };
+            let takes = if self.view.takes_leaders(id) { self.view.settings.leader_moves_max } else { 0 };
             let (led, load) = (self.view.led_bounds(id, led(id)), self.view.load_bounds(id));
             if led.least < led.most || load.least < load.most {
                 self.again_soon();
@@ -153,8 +153,11 @@ impl Planner<'_> {
             self.again_soon();
             return None;
         }
-        let is_heir =
-            |r: &&v1::Replica| r.store_id != leader.store_id && self.caught_up(&leader, r.replica_id);
+        let is_heir = |r: &&v1::Replica| {
+            r.store_id != leader.store_id
+                && self.caught_up(&leader, r.replica_id)
+                && self.view.reaches_members(r.store_id, shard)
+        };
         let heirs = shard.replicas.iter().filter(is_heir).copied().collect();
         Some(Movable { shard_id, table_id: shard.table_id, load: load_of(leader.report) as f64, heirs })
     }

@@ -19,7 +19,8 @@
 //! | Claim | Evidence |
 //! |---|---|
 //! | A new client can log in, get a route and connect to a store. | Every 3 seconds, each access process checks that it can sign tickets, asks its `routers` for a route, and opens a session at a store of that route. Three failures in a row are a problem. |
-//! | Every shard is available and has all its replicas. | The heartbeats of the stores. |
+//! | Every shard is available and has all its replicas. | The heartbeats of the stores. A replica counts only while it can acknowledge writes (`undb_meta::Impairment`). |
+//! | Disks and links work. | Each store reports a slow or stalled disk, the stores that it cannot reach, and the requests that it forwards. |
 //! | Metadata and cluster control work. | Every member and every worker responds, and no disruption lease has expired. The cluster is not frozen. |
 //! | Every role that has run still responds. | Every process reports itself every 3 seconds. A role is down when none of its processes has reported for 15 seconds. Each RouterGroup needs its own routers and proxies. |
 //! | No process reports a problem of its own. | The reports include an expired certificate, a full metadata disk and a used-up disk reserve. |
@@ -31,6 +32,7 @@ mod backups;
 mod clock_vote;
 mod cluster_time;
 mod concerns;
+pub(super) mod impaired;
 mod ledger;
 mod objects;
 mod outdated;

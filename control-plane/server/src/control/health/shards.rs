@@ -3,10 +3,12 @@
 //! A shard that is degraded because a store is silent counts against that store. Only the remaining faults are reported
 //! for tables, with one line for all tables that have the same fault.
 
+use super::impaired;
 use super::problem::{Cause, some_of, span};
 use crate::control::census::{Census, Counted};
 use crate::control::describe::{ELECTS, Health, is_full, short_words, store_condition};
 use std::collections::{BTreeMap, BTreeSet};
+use undb_meta::Impairment;
 use undb_meta::destruction::is_superseded;
 use undb_meta::plan::View;
 use undb_proto::v1::{self, DisruptionKind, StoreState, TableState};
@@ -33,13 +35,16 @@ pub(in crate::control) struct Damage {
     pub silent_stores: BTreeMap<u64, bool>,
     /// The same for stores whose replicas have lost writes that they acknowledged.
     pub forgetful_stores: BTreeMap<u64, bool>,
+    /// The same for stores whose replicas acknowledge nothing, although their disk is not stalled and their links work.
+    pub lagging_stores: BTreeMap<u64, bool>,
 }
 
 impl Damage {
     /// Depends only on what the census watches.
     pub fn of(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> Self {
         let (mut silent_stores, mut holes) = (BTreeMap::<u64, bool>::new(), 0);
-        let mut forgetful_stores = BTreeMap::<u64, bool>::new();
+        let (mut forgetful_stores, mut lagging_stores) =
+            (BTreeMap::<u64, bool>::new(), BTreeMap::<u64, bool>::new());
         let (mut lacks_leader, mut lacks_replica) = (false, false);
         let is_complete = health.available == health.shards && health.under_replicated == 0;
         let is_member =
@@ -65,6 +70,22 @@ impl Damage {
                 is_explained |= report.has_forgotten || report.has_diverged && !is_unavailable;
             }
             lacks_leader |= is_unavailable && !is_explained;
+            let leader = view.leader(shard.shard_id);
+            let works = |replica: &&v1::Replica| {
+                let report = view.report(replica.store_id, replica.replica_id);
+                replica.role() == v1::Role::Voter
+                    && report.is_some_and(|report| {
+                        report.fault.is_empty() && !report.has_forgotten && !report.has_diverged
+                    })
+            };
+            for impairment in
+                shard.replicas.iter().filter(works).filter_map(|replica| view.impairment_of(replica, leader))
+            {
+                if let Impairment::NotAcknowledging(id) = impairment {
+                    *lagging_stores.entry(id).or_default() |= is_unavailable;
+                }
+                is_explained = true;
+            }
             lacks_replica |= !is_explained;
         }
         let fault = match () {
@@ -74,7 +95,7 @@ impl Damage {
             () if lacks_leader => Some(TableFault::NoLeader),
             () => lacks_replica.then_some(TableFault::UnderReplicated),
         };
-        Self { fault, silent_stores, forgetful_stores }
+        Self { fault, silent_stores, forgetful_stores, lagging_stores }
     }
 }
 
@@ -105,7 +126,9 @@ impl<'a> Impact<'a> {
 /// Returns the problems of stores, followed by the remaining problems of tables.
 pub(in crate::control) fn problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
     let mut problems = store_problems(view, census);
+    problems.extend(impaired::problems(view));
     problems.extend(forgetful_stores(census));
+    problems.extend(lagging_stores(view, census));
     let mut by_fault: BTreeMap<&TableFault, Vec<&Counted>> = BTreeMap::new();
     for table in census.tables.values() {
         if let Some(fault) = &table.damage.fault {
@@ -149,7 +172,12 @@ fn store_problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
             problems
                 .push(Cause::Maintenance.problem(format!("store {id}"), line() + "; no action is needed"));
         } else if is_full(view, id) {
-            problems.push(Cause::Store.outage(format!("disk of store {id}"), line()));
+            // Only a leader refuses writes. It stays on a full disk if the others have no quorum with space.
+            let is_outage = view.led_count(id) > 0;
+            problems.push(v1::HealthProblem {
+                is_outage,
+                ..Cause::Store.problem(format!("disk of store {id}"), line())
+            });
         }
     }
     for (cause, stores) in silent {
@@ -159,15 +187,36 @@ fn store_problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
     problems
 }
 
-/// Returns one problem for each store whose disk lacks writes that it has acknowledged.
-fn forgetful_stores(census: &Census) -> impl Iterator<Item = v1::HealthProblem> {
+fn impacts(census: &Census, stores: fn(&Damage) -> &BTreeMap<u64, bool>) -> BTreeMap<u64, Impact<'_>> {
     let mut impacts = BTreeMap::<u64, Impact<'_>>::new();
     for table in census.tables.values() {
-        for (id, is_unavailable) in &table.damage.forgetful_stores {
+        for (id, is_unavailable) in stores(&table.damage) {
             impacts.entry(*id).or_default().add(table, *is_unavailable);
         }
     }
-    impacts.into_iter().map(|(id, impact)| {
+    impacts
+}
+
+/// Returns one problem for each store with replicas that acknowledge nothing, unless its full disk explains that.
+fn lagging_stores(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
+    let problem = |(id, impact): (u64, Impact<'_>)| {
+        let message = format!(
+            "store {id} has replicas that do not acknowledge writes{}; wait while it catches up, and if this lasts, {}",
+            impact.describe(),
+            impaired::RUNBOOK
+        );
+        Cause::Store.problem(format!("replicas of store {id}"), message)
+    };
+    impacts(census, |damage| &damage.lagging_stores)
+        .into_iter()
+        .filter(|(id, _)| !is_full(view, *id))
+        .map(problem)
+        .collect()
+}
+
+/// Returns one problem for each store whose disk lacks writes that it has acknowledged.
+fn forgetful_stores(census: &Census) -> impl Iterator<Item = v1::HealthProblem> {
+    impacts(census, |damage| &damage.forgetful_stores).into_iter().map(|(id, impact)| {
         let is_outage = !impact.unavailable.is_empty();
         let advice = match is_outage {
             true => "start the other stores of those shards, or see docs/operate/runbooks/restored-volume.md",

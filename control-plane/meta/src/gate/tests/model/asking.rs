@@ -39,7 +39,12 @@ impl Model {
             let (replica_id, _) = config.stores.iter().find(|(_, on)| **on == store_id)?;
             Some(self.report(*shard_id, config, *replica_id))
         };
-        let store = Some(v1::StoreWord { stopping: false, capacity_bytes: 1000, free_bytes: 500 });
+        let store = Some(v1::StoreWord {
+            stopping: false,
+            capacity_bytes: 1000,
+            free_bytes: 500,
+            is_disk_stalled: false,
+        });
         v1::ListReplicasResponse {
             replicas: self.truth.configs.iter().filter_map(report).collect(),
             store,
