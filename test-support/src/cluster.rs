@@ -2,7 +2,7 @@
 
 use super::process::{Env, Process};
 use super::roles::{self, Addresses, Port, Role, Tokens};
-use super::{Certificates, Clocks, DiskCopy, HarnessError, Result, binary, temp_dir};
+use super::{Certificates, DiskCopy, HarnessError, Machines, Result, binary, temp_dir};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -34,8 +34,8 @@ pub struct Setup<'a> {
     pub parent_dir: Option<&'a Path>,
     /// Leaves out the Redis and HTTP proxy.
     pub without_proxy: bool,
-    /// Gives every process a clock of its own under its name, including the processes that are added later.
-    pub clocks: Option<&'a Clocks>,
+    /// Gives every process a machine of its own under its name, including the processes that are added later.
+    pub machines: Option<&'a Machines>,
 }
 
 /// Where a graph proxy serves.
@@ -53,7 +53,7 @@ pub struct Cluster {
     ports: Vec<Port>,
     tokens: Option<Tokens>,
     program: PathBuf,
-    clocks: Option<Clocks>,
+    machines: Option<Machines>,
     dir: TempDir,
 }
 
@@ -128,7 +128,7 @@ impl Cluster {
         setup: Setup<'_>,
         prepare: impl Fn(&mut Role) -> Result<Env>,
     ) -> Result<Cluster> {
-        let Setup { tls, store_clusters, credentials, program, parent_dir, without_proxy, clocks } = setup;
+        let Setup { tls, store_clusters, credentials, program, parent_dir, without_proxy, machines } = setup;
         let program = program.map_or_else(binary, |program| Ok(program.into()))?;
         let dir = temp_dir(parent_dir)?;
         let to = Addresses::pick(shape.members)?;
@@ -155,12 +155,12 @@ impl Cluster {
         let prepared = |role: &mut Role| {
             role.limits.extend(shape.descriptors.map(|descriptors| format!("ulimit -n {descriptors}")));
             let env = prepare(role)?;
-            Ok(role.process(&program, dir.path())?.env(env).env(clock_env(clocks, &role.name)?))
+            Ok(role.process(&program, dir.path())?.env(env).env(machine_env(machines, &role.name)?))
         };
         let processes = all.iter_mut().map(prepared).collect::<Result<Vec<_>>>()?;
         let ports = all.iter().flat_map(Role::ports).collect();
-        let (tokens, clocks) = (shape.tokens, clocks.cloned());
-        let mut cluster = Cluster { processes, addresses: to, ports, tokens, program, clocks, dir };
+        let (tokens, machines) = (shape.tokens, machines.cloned());
+        let mut cluster = Cluster { processes, addresses: to, ports, tokens, program, machines, dir };
         let waits = |process: &Process| !store_clusters.is_empty() && process.name.starts_with("store");
         for process in cluster.processes.iter_mut().filter(|process| !waits(process)) {
             process.start()?;
@@ -193,7 +193,7 @@ impl Cluster {
 
     /// Like `add`, with further environment variables.
     pub async fn add_with_env(&mut self, role: &Role, mut env: Env) -> Result<()> {
-        env.extend(clock_env(self.clocks.as_ref(), &role.name)?);
+        env.extend(machine_env(self.machines.as_ref(), &role.name)?);
         let mut started = role.process(&self.program, self.dir.path())?.env(env);
         started.start()?;
         started.wait_ready().await?;
@@ -359,6 +359,6 @@ impl Cluster {
     }
 }
 
-fn clock_env(clocks: Option<&Clocks>, name: &str) -> Result<Env> {
-    clocks.map_or(Ok(Env::new()), |clocks| clocks.env(name))
+fn machine_env(machines: Option<&Machines>, name: &str) -> Result<Env> {
+    machines.map_or(Ok(Env::new()), |machines| machines.env(name))
 }

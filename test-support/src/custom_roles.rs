@@ -1,23 +1,17 @@
 //! Roles whose configuration files a test writes itself. For a complete cluster, use [`crate::Cluster`].
 
-use crate::{Clocks, Process, Ready, command, must, temp_dir};
+use crate::{Process, Ready, command, must, temp_dir};
 use std::collections::BTreeMap;
 
 /// What runs, by name: the role, or the role and a number as in `store-2`.
 pub struct Roles {
     running: BTreeMap<String, Process>,
     dir: tempfile::TempDir,
-    clocks: Option<Clocks>,
 }
 
 impl Roles {
     pub fn new() -> Self {
-        Self { running: BTreeMap::new(), dir: must(temp_dir(None)), clocks: None }
-    }
-
-    /// Like `new`, but every process has a clock of its own under its name.
-    pub fn with_clocks(clocks: &Clocks) -> Self {
-        Self { clocks: Some(clocks.clone()), ..Self::new() }
+        Self { running: BTreeMap::new(), dir: must(temp_dir(None)) }
     }
 
     /// The path of a file.
@@ -43,7 +37,6 @@ impl Roles {
         let mut command = command();
         command.args(["run", role, "--config", &self.file(&format!("{name}.toml"))]);
         command.env("TEST_DIR", self.dir.path()).envs(env.iter().copied());
-        command.envs(self.clocks.iter().flat_map(|clocks| must(clocks.env(name))));
         let mut process = Process::from_command(name, command, self.dir.path(), Ready::Started);
         must(process.start());
         self.running.insert(name.to_owned(), process);

@@ -1,6 +1,8 @@
-//! Faults of disks: a small file system that a test can fill, and older copies of a directory.
+//! Faults of disks: a small file system that a test can fill or cut off, older copies of a directory, and flipped bits.
 
 use crate::{HarnessError, Ran, Result, temp_dir};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -8,18 +10,36 @@ use std::process::Command;
 pub struct SmallDisk {
     /// The mount point.
     pub at: PathBuf,
+    image: PathBuf,
 }
 
 impl SmallDisk {
     /// Creates an image of the given size in `dir`, and mounts it at `dir/disk`.
     pub fn mount(dir: &Path, bytes: u64) -> Result<Self> {
         let (image, at) = (dir.join("disk.img"), dir.join("disk"));
-        let created =
-            std::fs::create_dir_all(&at).and_then(|()| std::fs::File::create(&image)?.set_len(bytes));
+        let created = std::fs::create_dir_all(&at).and_then(|()| File::create(&image)?.set_len(bytes));
         created.map_err(HarnessError::io("creating a disk image"))?;
         run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))?;
-        run(Command::new("mount").args(["-o", "loop"]).args([&image, &at]))?;
-        Ok(Self { at })
+        let disk = Self { at, image };
+        disk.attach().map(|()| disk)
+    }
+
+    fn attach(&self) -> Result<()> {
+        run(Command::new("mount").args(["-o", "loop"]).args([&self.image, &self.at]))
+    }
+
+    /// Discards everything that has not been synced. All access fails until [`Self::restore_power`]. It needs Python.
+    pub fn cut_power(&self) -> Result<()> {
+        // This is EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
+        let script = "import fcntl, os, struct, sys\n\
+            fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
+        run(Command::new("python3").args(["-c", script]).arg(&self.at))
+    }
+
+    /// Mounts the file system again. No process may have a file open on it.
+    pub fn restore_power(&self) -> Result<()> {
+        run(Command::new("umount").arg(&self.at))?;
+        self.attach()
     }
 
     /// Allocates a file that leaves only `free_bytes` available.
@@ -75,6 +95,40 @@ impl DiskCopy {
         // The directory itself stays, because it may be a mount point.
         run(Command::new("find").arg(dir.join(".")).args(["-mindepth", "1", "-delete"]))?;
         copy_contents(self.copy.path(), dir)
+    }
+}
+
+/// One bit of a file that has been inverted.
+pub struct FlippedBit {
+    file: File,
+    at: u64,
+    /// The damaged byte and those that follow it.
+    damaged: Vec<u8>,
+}
+
+impl FlippedBit {
+    const COMPARED_BYTES: usize = 64;
+
+    /// Inverts a bit in the byte that `choose` finds in the contents of a file. Returns `None` if it finds none.
+    pub fn flip(path: &Path, choose: impl FnOnce(&[u8]) -> Option<usize>) -> Result<Option<Self>> {
+        let flip = || {
+            let (file, contents) = (File::options().read(true).write(true).open(path)?, std::fs::read(path)?);
+            let Some(at) = choose(&contents) else { return Ok(None) };
+            let mut damaged: Vec<u8> = contents[at..].iter().copied().take(Self::COMPARED_BYTES).collect();
+            damaged[0] ^= 1;
+            file.write_all_at(&damaged[..1], at as u64)?;
+            Ok(Some(Self { file, at: at as u64, damaged }))
+        };
+        flip().map_err(HarnessError::io(format!("flipping a bit in {}", path.display())))
+    }
+
+    /// Inverts the bit again, unless that part of the file has been overwritten or truncated.
+    pub fn undo(self) -> Result<()> {
+        let mut found = vec![0; self.damaged.len()];
+        if self.file.read_exact_at(&mut found, self.at).is_err() || found != self.damaged {
+            return Ok(());
+        }
+        self.file.write_all_at(&[found[0] ^ 1], self.at).map_err(HarnessError::io("restoring a bit"))
     }
 }
 

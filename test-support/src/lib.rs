@@ -8,21 +8,22 @@
 //! | Run single roles with configuration files that the test writes | [`Roles`] |
 //! | Wait for a condition | [`Poll`], or [`until`] and [`eventually`], which panic |
 //! | Operate a link, and compare Redis values | [`Site`], [`RedisClient`] |
-//! | Partition the network, or fill a disk | [`Network`], [`SmallDisk`] |
-//! | Give a process a wrong clock | [`Clocks`], with [`Setup::clocks`] or [`Roles::with_clocks`] |
+//! | Partition the network, or damage one link | [`Network`] |
+//! | Fill a disk, cut its power, or flip a bit | [`SmallDisk`], [`FlippedBit`] |
+//! | Give a process a wrong clock, faulty syncs or little memory | [`Machines`], with [`Setup::machines`] |
 //! | Put an older copy of a disk back, or clone a store | [`DiskCopy`], [`Cluster::clone_store`] |
 //!
 //! A process is killed when its owner is dropped. This crate knows only the binary, its configuration and the SDK.
 
 mod certificates;
 mod cli;
-mod clocks;
 mod cluster;
 mod custom_roles;
 mod dev;
 mod disk;
 mod http;
 mod locks;
+mod machines;
 mod network;
 mod poll;
 mod postgres;
@@ -34,14 +35,14 @@ mod table;
 
 pub use certificates::Certificates;
 pub use cli::{Ran, binary, command, command_for, undb, undb_fed};
-pub use clocks::Clocks;
 pub use cluster::{Cluster, GraphProxy, Setup, Shape};
 pub use custom_roles::Roles;
 pub use dev::{Dev, TempDev};
-pub use disk::{DiskCopy, SmallDisk};
+pub use disk::{DiskCopy, FlippedBit, SmallDisk};
 pub use http::{HttpResponse, http, http_response};
 pub use locks::LockLifetime;
-pub use network::Network;
+pub use machines::{Machines, Syncs};
+pub use network::{LinkFault, Network};
 pub use poll::{PATIENCE, Poll, TimedOut, eventually, until};
 pub use postgres::{PASSWORD, Postgres};
 pub use process::{Env, Process, Ready};

@@ -1,5 +1,6 @@
 //! Partitions without privileges: stores, control and metadata are reached through relays, which can hold everything back
 //! that one process sends or is sent. Nothing is refused or closed, as with a cable that is pulled.
+//! They can also damage a single link, which consists of the connections that one process opens to another.
 //!
 //! A *trap* stops a process at an exact step: once some words are in a log, all that it calls is held back. Relays read the logs
 //! before they pass anything on, so what is sent behind that line does not arrive.
@@ -10,6 +11,8 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -26,6 +29,55 @@ pub struct Network {
 struct Shared {
     cut: watch::Sender<Option<Cut>>,
     trap: parking_lot::Mutex<Option<Trap>>,
+    links: watch::Sender<Vec<DamagedLink>>,
+    slow_bytes: AtomicU64,
+}
+
+/// What is wrong with a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// Nothing arrives in either direction.
+    Broken,
+    /// Requests arrive, but responses do not.
+    LosesResponses,
+    /// In each direction of each connection, data waits for `delay`, and then flows at this rate.
+    Slow { delay: Duration, bytes_per_s: u32 },
+}
+
+#[derive(Clone)]
+struct DamagedLink {
+    caller_id: u32,
+    /// The name of the relay.
+    called: String,
+    /// The connections of the caller, as in a [`Cut`].
+    connections: BTreeSet<(u16, u16)>,
+    fault: LinkFault,
+}
+
+/// One direction of a relayed connection.
+#[derive(Clone, Copy)]
+struct Flow<'a> {
+    called: &'a str,
+    /// The port of the caller, and that of the relay.
+    ports: (u16, u16),
+    is_response: bool,
+}
+
+impl Flow<'_> {
+    fn is_cut_off(self, cut: &Cut) -> bool {
+        cut.name.as_deref() == Some(self.called) || cut.connections.contains(&self.ports)
+    }
+
+    fn fault(self, links: &[DamagedLink]) -> Option<LinkFault> {
+        let is_own =
+            |link: &&DamagedLink| link.called == self.called && link.connections.contains(&self.ports);
+        links.iter().find(is_own).map(|link| link.fault)
+    }
+
+    fn is_blocked(self, links: &[DamagedLink]) -> bool {
+        let fault = self.fault(links);
+        fault == Some(LinkFault::Broken) || (self.is_response && fault == Some(LinkFault::LosesResponses))
+    }
 }
 
 /// A process that is cut off.
@@ -74,6 +126,26 @@ impl Shared {
         }
     }
 
+    /// Finds out whether a new connection to a relay belongs to a damaged link.
+    async fn refresh_links(&self, called: &str) {
+        let callers: Vec<u32> = self
+            .links
+            .borrow()
+            .iter()
+            .filter(|link| link.called == called)
+            .map(|link| link.caller_id)
+            .collect();
+        for id in callers {
+            let found = tokio::task::spawn_blocking(move || connections(id)).await.unwrap_or_default();
+            self.links.send_modify(|links| {
+                links
+                    .iter_mut()
+                    .filter(|link| link.caller_id == id)
+                    .for_each(|link| link.connections.extend(&found));
+            });
+        }
+    }
+
     /// Any process may have made it.
     async fn note_new_connection(&self) {
         let cut_id = {
@@ -119,6 +191,18 @@ impl Network {
         }));
     }
 
+    /// Damages the link from the process with the ID `caller_id` to the process with the name `called`.
+    pub async fn damage_link(&self, caller_id: u32, called: &str, fault: LinkFault) {
+        let link = DamagedLink { caller_id, called: called.into(), connections: BTreeSet::new(), fault };
+        self.shared.links.send_modify(|links| links.push(link));
+        self.shared.refresh_links(called).await;
+    }
+
+    /// Returns how many bytes slow links have carried.
+    pub fn slow_bytes(&self) -> u64 {
+        self.shared.slow_bytes.load(Ordering::Relaxed)
+    }
+
     /// Holds the calls of a process, from when a log in `dir` gets a line with these words.
     pub fn set_trap(&self, dir: &Path, words: &'static str, id: u32) -> Result<()> {
         let open = || {
@@ -150,6 +234,7 @@ impl Network {
     pub fn heal(&self) {
         *self.shared.trap.lock() = None;
         self.shared.cut.send_replace(None);
+        self.shared.links.send_replace(Vec::new());
     }
 }
 
@@ -160,15 +245,16 @@ async fn accept(listener: TcpListener, name: String, back: String, shared: Arc<S
         shared.note_new_connection().await;
         let (name, back, shared) = (name.clone(), back.clone(), shared.clone());
         connections.spawn(async move {
+            shared.refresh_links(&name).await;
             let called = TcpStream::connect(back).await?;
             caller.set_nodelay(true).and(called.set_nodelay(true))?;
             let ports = (from.port(), caller.local_addr()?.port());
-            let is_held = |cut: &Cut| cut.name.as_ref() == Some(&name) || cut.connections.contains(&ports);
+            let requests = Flow { called: &name, ports, is_response: false };
             let ((caller_says, to_caller), (called_says, to_called)) =
                 (caller.into_split(), called.into_split());
             tokio::select! {
-                ended = pass(caller_says, to_called, &shared, &is_held) => ended,
-                ended = pass(called_says, to_caller, &shared, &is_held) => ended,
+                ended = pass(caller_says, to_called, &shared, requests) => ended,
+                ended = pass(called_says, to_caller, &shared, Flow { is_response: true, ..requests }) => ended,
             }
         });
     }
@@ -178,13 +264,21 @@ async fn pass(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     shared: &Shared,
-    is_held: &(impl Fn(&Cut) -> bool + Sync),
+    flow: Flow<'_>,
 ) -> std::io::Result<()> {
-    let (mut buffer, mut cut) = (vec![0; 64 << 10], shared.cut.subscribe());
+    let (mut buffer, mut cut, mut links) =
+        (vec![0; 64 << 10], shared.cut.subscribe(), shared.links.subscribe());
     loop {
         let len = from.read(&mut buffer).await?;
         shared.look_at_trap();
-        cut.wait_for(|cut| !cut.as_ref().is_some_and(is_held)).await.map_err(std::io::Error::other)?;
+        let is_open = |cut: &Option<Cut>| cut.as_ref().is_none_or(|cut| !flow.is_cut_off(cut));
+        cut.wait_for(is_open).await.map_err(std::io::Error::other)?;
+        let fault = flow
+            .fault(&links.wait_for(|links| !flow.is_blocked(links)).await.map_err(std::io::Error::other)?);
+        if let Some(LinkFault::Slow { delay, bytes_per_s }) = fault {
+            shared.slow_bytes.fetch_add(len as u64, Ordering::Relaxed);
+            tokio::time::sleep(delay + Duration::from_secs(len as u64) / bytes_per_s).await;
+        }
         if len == 0 {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use undb_runtime::Clock;
 use undb_sdk::{Admin, Options, PutOptions, Table};
-use undb_test_support::{Clocks, Cluster, Process, Ready, Setup, Shape, apply, must, wait_for_table};
+use undb_test_support::{Cluster, Machines, Process, Ready, Setup, Shape, apply, must, wait_for_table};
 use undb_types::{SHARD_AHEAD_MS_MAX, stamp_time_ms};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -14,18 +14,18 @@ const DAY_S: i64 = 24 * 3600;
 /// A cluster of one store, in which every process has its own clock.
 struct World {
     cluster: Cluster,
-    clocks: Clocks,
+    machines: Machines,
     dir: tempfile::TempDir,
 }
 
 impl World {
     async fn start(ahead_s: i64) -> Self {
-        let clocks = must(Clocks::build());
+        let machines = must(Machines::build());
         let shape = Shape { members: 1, stores: 1, tokens: None, descriptors: None };
         let setup = Setup { without_proxy: true, ..Setup::default() };
         let launch = Cluster::launch(shape, setup, |role| {
-            clocks.set(&role.name, ahead_s)?;
-            clocks.env(&role.name)
+            machines.set_clock(&role.name, ahead_s)?;
+            machines.env(&role.name)
         });
         let cluster = must(launch.await);
         let admin = must(Admin::new(&Options::new([cluster.endpoint()])));
@@ -34,7 +34,7 @@ impl World {
             other => Err(format!("{other:?}")),
         })
         .await;
-        Self { cluster, clocks, dir: tempfile::tempdir().expect("a directory") }
+        Self { cluster, machines, dir: tempfile::tempdir().expect("a directory") }
     }
 
     fn options(&self) -> Options {
@@ -121,19 +121,19 @@ async fn a_jump_of_all_clocks_and_a_store_that_starts_ahead_expire_nothing_and_l
     world.good("backup create BACKUPS --table t");
     let _follower = world.follow();
 
-    must(world.clocks.set_all(DAY_S));
+    must(world.machines.set_all_clocks(DAY_S));
     world.await_problem("24 h ahead of the cluster's time").await;
     assert!(!is_ahead(next_version(&table).await));
     assert!(must(table.get("kept").await).is_some());
 
-    must(world.clocks.set_all(0));
-    must(world.clocks.set("store-1", DAY_S));
+    must(world.machines.set_all_clocks(0));
+    must(world.machines.set_clock("store-1", DAY_S));
     world.cluster.processes().iter_mut().filter(|process| process.name == "store-1").for_each(Process::kill);
     must(world.cluster.wait_ready().await);
     world.await_problem("the clock of store 1 ").await;
     assert!(!is_ahead(next_version(&world.open("t").await).await));
 
-    must(world.clocks.set("store-1", 0));
+    must(world.machines.set_clock("store-1", 0));
     must(table.put_with("short", "v", PutOptions::new().ttl(Duration::from_millis(50))).await);
     eventually("the expiry", async || must(table.get("short").await).map_or(Ok(()), |_| Err("live".into())))
         .await;
@@ -149,10 +149,10 @@ async fn a_jump_of_all_clocks_and_a_store_that_starts_ahead_expire_nothing_and_l
     world.await_health().await;
 
     // A backup from a machine whose clock is ahead would otherwise be the latest for a day.
-    must(world.clocks.set("backup", DAY_S));
+    must(world.machines.set_clock("backup", DAY_S));
     let mut backup = command();
     backup.args(world.arguments("backup create BACKUPS --table t --allow-inconsistent"));
-    let output = must(backup.envs(must(world.clocks.env("backup"))).output());
+    let output = must(backup.envs(must(world.machines.env("backup"))).output());
     assert!(output.status.success(), "{output:?}");
     let refused = world.run("restore BACKUPS latest --table t --as latest");
     assert!(refused.code == 2 && refused.says("dated in the future"), "{refused}");
@@ -167,7 +167,7 @@ async fn shards_that_a_corrected_clock_leaves_ahead_are_reported_and_versions_ne
     world.good("backup create BACKUPS --table t");
     let follower = world.follow();
 
-    must(world.clocks.set_all(0));
+    must(world.machines.set_all_clocks(0));
     world.await_problem("run `undb clock accept`").await;
     assert!(world.good("clock accept --dry-run").says("would move back by 24 h"));
     world.good("clock accept");

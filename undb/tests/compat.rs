@@ -271,7 +271,7 @@ fn the_links_and_cursors_of_each_release_resume() {
 fn clock_at(file: &Path) -> [(&'static str, PathBuf); 2] {
     let (library, offset) = (file.with_file_name("clock.so"), file.with_file_name("clock-offset"));
     if cfg!(target_os = "linux") {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../test-support/src/clock.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../test-support/src/machine.c");
         let built =
             Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
         assert!(built.expect("the C compiler runs").success());
@@ -280,7 +280,7 @@ fn clock_at(file: &Path) -> [(&'static str, PathBuf); 2] {
     let stopped = file.metadata().and_then(|file| file.modified()).expect("a time");
     let ahead = seconds(stopped) + 60 - seconds(SystemTime::now());
     std::fs::write(&offset, ahead.to_ne_bytes()).expect("written");
-    [("LD_PRELOAD", library), ("CLOCK_OFFSET_FILE", offset)]
+    [("LD_PRELOAD", library), ("MACHINE_FILE", offset)]
 }
 
 /// Each cursor of the fixture gives the writes that came after it, and no earlier one.

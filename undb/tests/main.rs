@@ -33,6 +33,7 @@ mod lost_store;
 mod moving;
 mod older_disk;
 mod own_writes;
+mod partial_failures;
 mod planner;
 mod plans;
 mod recover;

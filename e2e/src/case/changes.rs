@@ -2,7 +2,7 @@
 //! interrupted again and again while it catches up.
 
 use super::{Failure, Run, ask_until, say};
-use crate::harness::{Clocks, Cluster, HarnessError, Shape, apply, hash_table};
+use crate::harness::{Cluster, HarnessError, Machines, Shape, apply, hash_table};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,12 +22,12 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Runs the case. With less than 60 seconds, the reader is behind in 100 shards instead of 1,000.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    let clocks = Clocks::build()?;
-    let mut cluster = Cluster::start_with(SHAPE, |name| clocks.env(name)).await?;
+    let machines = Machines::build()?;
+    let mut cluster = Cluster::start_with(SHAPE, |name| machines.env(name)).await?;
     let mut options = Options::new([cluster.endpoint()]);
     (options.timeouts.read, options.timeouts.write) = (PATIENCE, PATIENCE);
     let found = async {
-        let skewed = skewed_leaders(&mut cluster, &clocks, &options).await?;
+        let skewed = skewed_leaders(&mut cluster, &machines, &options).await?;
         say(CASE, &skewed);
         let shards = if run.duration.as_secs() < 60 { 100 } else { 1000 };
         Ok(format!("{skewed}; {}", interrupted_reader(&options, shards).await?))
@@ -62,14 +62,17 @@ async fn next(stream: &mut ChangeStream) -> Result<ChangeBatch, Failure> {
 /// Restarts each store, which hands over its leaders, while counters are incremented. No increment may be missed silently.
 async fn skewed_leaders(
     cluster: &mut Cluster,
-    clocks: &Clocks,
+    machines: &Machines,
     options: &Options,
 ) -> Result<String, Failure> {
     let table = tracked_table(options, "skewed", 6).await?;
     let (mut stream, is_over) = (open(&table, ChangesFrom::Now).await?, AtomicBool::new(false));
     let stores = [1, 2, 3].map(|number| format!("store-{number}"));
     let restart = async {
-        stores.iter().zip(SKEW_SECONDS).try_for_each(|(store, seconds)| clocks.set(store, seconds))?;
+        stores
+            .iter()
+            .zip(SKEW_SECONDS)
+            .try_for_each(|(store, seconds)| machines.set_clock(store, seconds))?;
         for store in stores.iter().chain(&stores) {
             tokio::time::sleep(Duration::from_secs(1)).await;
             for process in cluster.processes().iter_mut().filter(|process| process.name == *store) {

@@ -6,7 +6,7 @@
 //! A metadata member is also started anew while its clock is wrong, for another one to lead.
 
 use super::{Failure, Run, say};
-use crate::harness::{Clocks, Cluster, HarnessError, Shape, apply, wait_for_table};
+use crate::harness::{Cluster, HarnessError, Machines, Shape, apply, wait_for_table};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -35,14 +35,14 @@ struct Shared {
 
 /// Runs the case: the time is shared out among the jumps.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    let clocks = Clocks::build()?;
+    let machines = Machines::build()?;
     say(CASE, "starting every role with a clock of its own");
-    let mut cluster = Cluster::start_with(SHAPE, |name| clocks.env(name)).await?;
-    let found = jumps(&mut cluster, &clocks, run).await;
+    let mut cluster = Cluster::start_with(SHAPE, |name| machines.env(name)).await?;
+    let found = jumps(&mut cluster, &machines, run).await;
     cluster.end(CASE, found)
 }
 
-async fn jumps(cluster: &mut Cluster, clocks: &Clocks, run: Run) -> Result<String, Failure> {
+async fn jumps(cluster: &mut Cluster, machines: &Machines, run: Run) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]);
     let client = Client::connect(options.clone()).await.map_err(HarnessError::client("connecting"))?;
     let table = make(&options, "clocks").await?;
@@ -65,7 +65,7 @@ async fn jumps(cluster: &mut Cluster, clocks: &Clocks, run: Run) -> Result<Strin
     for (n, name) in names.iter().enumerate() {
         for seconds in [YEAR_S, 0] {
             let began = Instant::now();
-            clocks.set(name, seconds)?;
+            machines.set_clock(name, seconds)?;
             let what = if seconds == 0 { "back" } else { "a year ahead" };
             if seconds != 0 && name.starts_with("meta") {
                 restart(cluster, name).await?;

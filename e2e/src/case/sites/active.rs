@@ -70,7 +70,7 @@ pub(super) async fn run(world: &mut World, is_short: bool, rng: &mut StdRng) -> 
     }
 
     // A clock that is far ahead stops the link, until a person accepts it.
-    world.clocks.set(NAMES[2], 600)?;
+    world.machines.set_clock(NAMES[2], 600)?;
     // Any process that kept running would give the right time to the others.
     let cluster = &mut world.sites[2].cluster;
     cluster.processes().iter_mut().for_each(Process::kill);

@@ -13,7 +13,7 @@ mod wan;
 
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{
-    Certificates, Clocks, Cluster, HarnessError, Shape, Tokens, apply, binary, wait_for_table,
+    Certificates, Cluster, HarnessError, Machines, Shape, Tokens, apply, binary, wait_for_table,
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -91,14 +91,15 @@ struct Site {
 struct World {
     sites: Vec<Site>,
     wan: Wan,
-    clocks: Clocks,
+    machines: Machines,
     secrets: tempfile::TempDir,
 }
 
 impl World {
     async fn start(hub: &str) -> Result<Self, Failure> {
         let secrets = tempfile::tempdir().map_err(HarnessError::io("making a directory"))?;
-        let mut world = Self { sites: Vec::new(), wan: Wan::default(), clocks: Clocks::build()?, secrets };
+        let mut world =
+            Self { sites: Vec::new(), wan: Wan::default(), machines: Machines::build()?, secrets };
         for (site, name) in NAMES.into_iter().enumerate() {
             let (namespace, ip) = (wan::site_namespace(hub, site), wan::site_ip(site));
             let certificates = Certificates::issue_for(vec![ip.clone(), wan::HUB_IP.into()])?;
@@ -107,8 +108,8 @@ impl World {
                 .and_then(|()| std::fs::write(secret.join("token"), format!("link-token-of-{name}")))
                 .and_then(|()| std::fs::write(secret.join("ca.crt"), &certificates.ca));
             written.map_err(HarnessError::io("writing a Secret"))?;
-            let env = world.clocks.env(name)?;
-            world.clocks.set(name, if site == NAMES.len() - 1 { SKEW_SECONDS } else { 0 })?;
+            let env = world.machines.env(name)?;
+            world.machines.set_clock(name, if site == NAMES.len() - 1 { SKEW_SECONDS } else { 0 })?;
             let shape = Shape { members: 1, stores: STORES[site].0, tokens: Some(TOKENS), descriptors: None };
             let (cluster, link) =
                 Cluster::start_site(shape, &certificates, (&namespace, &ip), world.secrets.path(), &env)
