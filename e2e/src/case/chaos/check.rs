@@ -187,7 +187,7 @@ pub async fn watch_processes(world: &World) -> Failure {
         tokio::time::sleep(POLL).await;
         for site in &world.sites {
             for process in site.cluster.lock().await.processes() {
-                if let Some(status) = process.ended() {
+                if let Some(status) = process.ended().filter(|_| !site.is_down(&process.name)) {
                     return process.failed(&format!("of site {} has ended with {status}", site.name)).into();
                 }
             }

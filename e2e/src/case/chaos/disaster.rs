@@ -4,7 +4,7 @@ use super::plan::{Fault, FaultKind};
 use super::site::Site;
 use super::world::{DATA, World};
 use super::{Result, ensure, eventually};
-use crate::harness::{HarnessError, Process};
+use crate::harness::Process;
 use futures::future::try_join_all;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -32,6 +32,7 @@ pub async fn inject(
         }
         FaultKind::ClonedStore => clone_store(world, site, &fault.process, endure).await,
         FaultKind::FullDisks => crash_on_full_disks(world, fault.site, endure).await,
+        FaultKind::PowerCut => cut_power(world, site, endure).await,
         _ => jump_clocks(world, site, fault, rng, endure).await,
     }
 }
@@ -134,6 +135,20 @@ async fn crash_on_full_disks(world: &World, number: usize, endure: impl Future<O
     Ok(site.disks.values().try_for_each(|disk| disk.free())?)
 }
 
+/// The disks of all stores lose what has not been synced, while many commits are in flight.
+async fn cut_power(world: &World, site: &Site, endure: impl Future<Output = ()>) -> Result {
+    let stores = site.processes("store");
+    world.load.rush(world.load.await_progress()).await?;
+    site.allow_exit(&stores);
+    site.disks.values().try_for_each(|disk| disk.cut_power())?;
+    site.kill(&stores).await;
+    endure.await;
+    site.disks.values().try_for_each(|disk| disk.restore_power())?;
+    // One call ends `allow_exit`, and the other ends `kill`.
+    site.revive(&stores).await?;
+    site.revive(&stores).await
+}
+
 /// The wall clock of one process, or of all processes of a site, is wrong for a while. The status must name a store's wrong clock.
 async fn jump_clocks(
     world: &World,
@@ -142,10 +157,10 @@ async fn jump_clocks(
     rng: &mut StdRng,
     endure: impl Future<Output = ()>,
 ) -> Result {
-    let clocks = site.clocks.as_ref().ok_or_else(|| HarnessError::Other("the site has no clocks".into()))?;
+    let machines = site.machines()?;
     let (victims, seconds) = (site.processes(&fault.process), *JUMPS_S.choose(rng).expect("there are jumps"));
     world.journal.note(format_args!("  the clocks of {victims:?} jump by {seconds} s"));
-    victims.iter().try_for_each(|name| clocks.set(name, seconds))?;
+    victims.iter().try_for_each(|name| machines.set_clock(name, seconds))?;
     endure.await;
     if victims.iter().any(|name| name.starts_with("store")) {
         eventually(&format!("the status of site {} to name a wrong clock", site.name), async || {
@@ -155,5 +170,5 @@ async fn jump_clocks(
         })
         .await?;
     }
-    Ok(clocks.set_all(0)?)
+    Ok(machines.set_all_clocks(0)?)
 }

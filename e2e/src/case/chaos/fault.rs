@@ -3,7 +3,7 @@
 use super::plan::{Fault, FaultKind, name, rng_for};
 use super::wan::Condition;
 use super::world::{DATA, World};
-use super::{PATIENCE, Result, disaster, eventually};
+use super::{PATIENCE, Result, disaster, eventually, partial};
 use crate::case::kill9::value::encode;
 use futures::future::join_all;
 use std::time::Duration;
@@ -51,6 +51,7 @@ pub async fn inject(world: &World, fault: &Fault, has_begun: &Notify) -> Result 
     };
     // The operation may have stopped the process already.
     let process_id = site.process(&victims[0]).await.id();
+    let rng = &mut rng_for(world.plan.seed, &format!("{fault:?}"));
     match fault.kind {
         FaultKind::Kill | FaultKind::SiteCrash => {
             site.kill(&victims).await;
@@ -85,10 +86,17 @@ pub async fn inject(world: &World, fault: &Fault, has_begun: &Notify) -> Result 
         | FaultKind::ClonedStore
         | FaultKind::ClockJump
         | FaultKind::SiteClockJump
-        | FaultKind::FullDisks => {
-            let rng = &mut rng_for(world.plan.seed, &format!("{fault:?}"));
-            disaster::inject(world, fault, rng, endure(true)).await?;
-        }
+        | FaultKind::FullDisks
+        | FaultKind::PowerCut => disaster::inject(world, fault, rng, endure(true)).await?,
+        FaultKind::BrokenLink
+        | FaultKind::OneWayLink
+        | FaultKind::ClientLink
+        | FaultKind::SlowLink
+        | FaultKind::HungSyncs
+        | FaultKind::SlowSyncs
+        | FaultKind::FailingSyncs
+        | FaultKind::OneFullDisk
+        | FaultKind::FlippedBit => partial::inject(world, fault, rng).await?,
         FaultKind::WanCut => {
             let _cut = world.wan.impair(Condition::Cut(fault.site));
             endure(true).await;

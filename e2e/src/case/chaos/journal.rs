@@ -64,9 +64,10 @@ impl Journal {
     }
 
     /// Waits while a fault is in effect.
-    pub async fn fault(&self, name: &str, wait: impl Future<Output = ()>) {
-        self.during(&self.fault, name, wait).await;
+    pub async fn fault<T>(&self, name: &str, wait: impl Future<Output = T>) -> T {
+        let result = self.during(&self.fault, name, wait).await;
         self.ended_faults.update(|count| count + 1);
+        result
     }
 
     pub fn ended_faults(&self) -> u64 {

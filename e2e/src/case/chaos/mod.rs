@@ -12,6 +12,7 @@
 //! operation/         what an administrator does, and what each operation promises
 //! fault.rs           what goes wrong meanwhile
 //! disaster.rs        the faults of disks and clocks
+//! partial.rs         damaged links and disks, and the two rules that hold while they last
 //! large_commands.rs  the last step, which kills a proxy during large Redis commands
 //! check.rs           the comparisons of the product with the model
 //! transactions.rs    the case `transactions`, which runs one workload with a fixed schedule
@@ -30,6 +31,7 @@ mod journal;
 mod large_commands;
 mod mirror;
 mod operation;
+mod partial;
 mod plan;
 mod site;
 mod tls;

@@ -34,8 +34,21 @@ const SEEDS_PER_OCCASION: u64 = 4;
 /// An occasional choice recurs after this many rounds. A run of two minutes has at least as many.
 const ROUNDS_PER_OCCASION: usize = 4;
 
-/// The occasional faults.
-const DISASTERS: [FaultKind; 6] = [
+/// The occasional faults that are checked while they last. They occur at the site with three replicas.
+const PARTIAL_FAULTS: [FaultKind; 9] = [
+    FaultKind::BrokenLink,
+    FaultKind::OneWayLink,
+    FaultKind::ClientLink,
+    FaultKind::SlowLink,
+    FaultKind::HungSyncs,
+    FaultKind::SlowSyncs,
+    FaultKind::FailingSyncs,
+    FaultKind::OneFullDisk,
+    FaultKind::FlippedBit,
+];
+/// The other occasional faults.
+const DISASTERS: [FaultKind; 7] = [
+    FaultKind::PowerCut,
     FaultKind::OldDisk,
     FaultKind::OldMetaDisk,
     FaultKind::ClonedStore,
@@ -44,7 +57,7 @@ const DISASTERS: [FaultKind; 6] = [
     FaultKind::FullDisks,
 ];
 /// The occasional operations. Each has an extra round.
-const EXTRA_OPERATIONS: [Operation; 2] = [Operation::TableMove, Operation::Recreate];
+const EXTRA_OPERATIONS: [Operation; 3] = [Operation::TableMove, Operation::Recreate, Operation::TenantLimits];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Operation {
@@ -61,6 +74,7 @@ pub enum Operation {
     Upgrade,
     TableMove,
     Recreate,
+    TenantLimits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -91,6 +105,36 @@ pub enum FaultKind {
     SiteClockJump,
     /// All stores of a site crash and restart while their disks are full.
     FullDisks,
+    /// All stores of a site die, and their disks lose what has not been synced.
+    PowerCut,
+    /// Two stores cannot reach each other.
+    BrokenLink,
+    /// The calls of one store to another, or their responses, are lost.
+    OneWayLink,
+    /// The proxies cannot reach one store, or one store cannot reach cluster control.
+    ClientLink,
+    /// The links between the stores have a delay and a low bandwidth, and carry one large value.
+    SlowLink,
+    /// The syncs of one store never return.
+    HungSyncs,
+    /// The syncs of one store take almost a second.
+    SlowSyncs,
+    /// The syncs of one store return an error.
+    FailingSyncs,
+    /// Another file fills the disk of one store.
+    OneFullDisk,
+    /// One bit flips in the log or the index of one store.
+    FlippedBit,
+}
+
+impl FaultKind {
+    pub fn is_partial(self) -> bool {
+        PARTIAL_FAULTS.contains(&self)
+    }
+}
+
+fn occasional_faults() -> impl Iterator<Item = FaultKind> {
+    PARTIAL_FAULTS.into_iter().chain(DISASTERS)
 }
 
 /// The partitioning of the table with the key-value and Redis workloads.
@@ -177,7 +221,7 @@ pub fn names() -> Vec<&'static str> {
 
 /// Returns everything that `--with` accepts.
 pub fn occasional_names() -> Vec<&'static str> {
-    let choices = DISASTERS.iter().map(name).chain(EXTRA_OPERATIONS.iter().map(name));
+    let choices = occasional_faults().map(|kind| name(&kind)).chain(EXTRA_OPERATIONS.iter().map(name));
     choices.map(|name| &*name.leak()).chain([STAGGERED_CRASH, TLS, LITERAL_KEYS]).collect()
 }
 
@@ -231,7 +275,10 @@ impl Plan {
                     || !options.without.iter().any(|it| it == TRANSACTIONS)
             })
             .collect();
-        let kinds = FaultKind::value_variants().iter().copied().filter(|kind| !DISASTERS.contains(kind));
+        let kinds = FaultKind::value_variants()
+            .iter()
+            .copied()
+            .filter(|kind| occasional_faults().all(|it| it != *kind));
         let fault_kinds =
             kinds.filter(|kind| *kind == FaultKind::Kill || is_chosen(&name(kind), 0.7)).collect();
         Self { seed, options, sites, is_active, layout, workloads, fault_kinds }
@@ -275,11 +322,16 @@ impl Plan {
     pub fn disaster_site(&self, kind: FaultKind) -> Option<usize> {
         let site = self.occasional_site(&name(&kind))?;
         // An old disk must not have the only replica.
-        if kind == FaultKind::OldDisk {
+        if kind == FaultKind::OldDisk || kind.is_partial() {
             self.sites.iter().position(|site| site.factor > 1)
         } else {
             Some(site)
         }
+    }
+
+    /// Returns true if the seed has one of these occasional faults at a site.
+    pub fn has_any_at(&self, site: usize, kinds: &[FaultKind]) -> bool {
+        kinds.iter().any(|kind| self.disaster_site(*kind) == Some(site))
     }
 
     pub fn table_move_site(&self) -> Option<usize> {
@@ -343,7 +395,7 @@ impl Plan {
             && (self.is_forced(STAGGERED_CRASH)
                 || (self.allows_occasional(STAGGERED_CRASH)
                     && rng_for(self.seed, &format!("{STAGGERED_CRASH} {number}")).random_bool(0.65)));
-        let due = DISASTERS.into_iter().filter(|kind| self.is_due(&name(kind), number));
+        let due = occasional_faults().filter(|kind| self.is_due(&name(kind), number));
         round.prelude = due.filter_map(|kind| self.draw_disaster(kind, number)).collect();
         if let Some(disaster) =
             round.prelude.pop_if(|last| may_overlap(last.kind, round.operation, &round.faults))
@@ -389,7 +441,9 @@ impl Plan {
             (self.disaster_site(kind)?, &mut rng_for(self.seed, &format!("{} {round}", name(&kind))));
         let member = format!("meta-{}", rng.random_range(1..=self.members(site)));
         let process = match kind {
-            FaultKind::SiteClockJump | FaultKind::FullDisks => String::new(),
+            FaultKind::SiteClockJump | FaultKind::FullDisks | FaultKind::PowerCut => String::new(),
+            // Its store is chosen among the leaders of that moment.
+            _ if kind.is_partial() => String::new(),
             FaultKind::OldMetaDisk => member,
             FaultKind::ClockJump if rng.random_bool(0.4) => {
                 let link = if self.sites.len() > 1 { "link" } else { "control" };
@@ -489,6 +543,10 @@ impl Plan {
 
 /// Returns whether an occasional fault can be the first of a round's faults. Otherwise it precedes the round.
 fn may_overlap(kind: FaultKind, operation: Option<Operation>, faults: &[Fault]) -> bool {
+    // The rules for a partial failure assume that nothing else is down.
+    if kind.is_partial() {
+        return false;
+    }
     // These two are safe only as the first fault.
     if faults.iter().any(|fault| matches!(fault.kind, FaultKind::LostDisk | FaultKind::Backlog)) {
         return false;

@@ -2,12 +2,16 @@
 
 use super::fast_path::FastPathModes;
 use super::journal::Journal;
+use super::plan::FaultKind::{
+    BrokenLink, ClientLink, ClockJump, FailingSyncs, FullDisks, HungSyncs, OneFullDisk, OneWayLink, PowerCut,
+    SiteClockJump, SlowLink, SlowSyncs,
+};
 use super::plan::{FaultKind, Plan, SITE_NAMES};
 use super::tls::{TOKENS, Tls};
 use super::{PATIENCE, POLL, Result, ensure, eventually};
 use crate::case::Failure;
 use crate::harness::{
-    Clocks, Cluster, Env, HarnessError, Network, Process, Role, Setup, Shape, SmallDisk, apply, binary,
+    Cluster, Env, HarnessError, Machines, Network, Process, Role, Setup, Shape, SmallDisk, apply, binary,
     roles, unused_address,
 };
 use serde_json::{Value, json};
@@ -30,7 +34,7 @@ pub const EXIT_NOT_FOUND: i32 = 5;
 pub const EXIT_PARTIAL: i32 = 10;
 
 /// These settings continue a store's section `raft`. They keep a busy machine from causing endless elections.
-const RELAXED_TIMING: &str = "heartbeat_ms = 600\nelection_min_ms = 2000\nelection_max_ms = 3500\nslow_sync_ms = 0\n\
+const RELAXED_TIMING: &str = "heartbeat_ms = 600\nelection_min_ms = 2000\nelection_max_ms = 3500\n\
     [engine]\nmaintain_ms = 1000\n";
 
 pub struct Site {
@@ -40,10 +44,10 @@ pub struct Site {
     pub admin: Admin,
     /// How an administrator's SDK client connects.
     pub options: Options,
-    /// It exists if the plan has a clock jump at this site.
-    pub clocks: Option<Clocks>,
+    /// It exists if the plan has a clock jump or faulty syncs at this site.
+    machines: Option<Machines>,
     pub fast_path: FastPathModes,
-    /// The file system of each store, if the plan fills them.
+    /// The file system of each store, if the plan fills them or cuts their power.
     pub disks: BTreeMap<String, SmallDisk>,
     tls: Option<Rc<Tls>>,
     pub dir: PathBuf,
@@ -87,10 +91,12 @@ impl Site {
             let made = made.map_err(HarnessError::io("running undb"))?;
             ensure(made.status.success(), || format!("undb key new: {made:?}"))?;
         }
-        let has = |kind| plan.disaster_site(kind) == Some(number);
-        let clocks =
-            (has(FaultKind::ClockJump) || has(FaultKind::SiteClockJump)).then(Clocks::build).transpose()?;
-        let disks = if has(FaultKind::FullDisks) {
+        let has = |kinds: &[FaultKind]| plan.has_any_at(number, kinds);
+        let needs_machines = has(&[ClockJump, SiteClockJump, HungSyncs, SlowSyncs, FailingSyncs]);
+        let needs_relays = plan.fault_kinds.contains(&FaultKind::Partition)
+            || has(&[BrokenLink, OneWayLink, ClientLink, SlowLink]);
+        let machines = needs_machines.then(Machines::build).transpose()?;
+        let disks = if has(&[FullDisks, OneFullDisk, PowerCut]) {
             mount_disks(name, own.stores, safe_dir)?
         } else {
             BTreeMap::new()
@@ -124,6 +130,8 @@ impl Site {
                     let class =
                         if role.name.starts_with("spare") { SPARE_STORE_CLUSTER } else { STORE_CLUSTER };
                     role.config += &format!("store_cluster = {class:?}\n[raft]\nreads = {:?}\n", own.reads);
+                    // The stores share one busy disk, which must not seem slow to only some of them.
+                    role.config += if has(&[SlowSyncs]) { "" } else { "slow_sync_ms = 0\n" };
                     role.config += RELAXED_TIMING;
                     // The last section of `RELAXED_TIMING` is `engine`.
                     if let Some(cap) = plan.space_cap(number, &role.name) {
@@ -140,7 +148,7 @@ impl Site {
         let fast_path = FastPathModes::new(plan, number);
         let prepare = |role: &mut Role| {
             configure(role);
-            if plan.fault_kinds.contains(&FaultKind::Partition) {
+            if needs_relays {
                 network.relay(role)?;
             }
             Ok(fast_path.env(&role.name))
@@ -156,7 +164,7 @@ impl Site {
             credentials: Some(&options("")),
             program: Some(&program),
             parent_dir: Some(safe_dir),
-            clocks: clocks.as_ref(),
+            machines: machines.as_ref(),
             ..Setup::default()
         };
         let mut cluster = Cluster::launch(shape, setup, &prepare).await?;
@@ -196,7 +204,7 @@ impl Site {
             network,
             admin,
             options,
-            clocks,
+            machines,
             fast_path,
             disks,
             tls,
@@ -242,7 +250,8 @@ impl Site {
 
     /// Returns the environment that a process needs when it is started with another binary.
     pub fn env(&self, name: &str) -> Result<Env> {
-        let mut env = self.clocks.as_ref().map(|clocks| clocks.env(name)).transpose()?.unwrap_or_default();
+        let mut env =
+            self.machines.as_ref().map(|machines| machines.env(name)).transpose()?.unwrap_or_default();
         env.extend(self.fast_path.env(name));
         Ok(env)
     }
@@ -265,6 +274,22 @@ impl Site {
             self.process(name).await.kill();
             self.down.borrow_mut().push(name.clone());
         }
+    }
+
+    /// Lets processes exit by themselves until the matching call of [`Self::revive`].
+    pub fn allow_exit(&self, names: &[String]) {
+        self.down.borrow_mut().extend_from_slice(names);
+    }
+
+    pub fn is_down(&self, name: &str) -> bool {
+        self.down.borrow().iter().any(|down| down == name)
+    }
+
+    pub fn machines(&self) -> Result<&Machines> {
+        Ok(self
+            .machines
+            .as_ref()
+            .ok_or_else(|| HarnessError::Other("the site simulates no machines".into()))?)
     }
 
     /// Starts the processes that nothing else keeps down.
@@ -379,7 +404,7 @@ fn mount_disks(site: &str, stores: u64, dir: &Path) -> Result<BTreeMap<String, S
         let disk =
             SmallDisk::mount(&dir.join(format!("{site}-disk-{nth}")), SMALL_DISK_BYTES).map_err(|error| {
                 Failure::Missing(format!(
-                    "full disks need root; run as root, or add --without full-disks: {error}"
+                    "disks need root; run as root, or add --without full-disks,one-full-disk,power-cut: {error}"
                 ))
             })?;
         Ok((format!("store-{nth}"), disk))

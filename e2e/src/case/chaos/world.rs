@@ -55,7 +55,8 @@ impl World {
         let (journal, load) = (Rc::new(Journal::create(dir.path())?), Load::new(&plan, dir.path()));
         journal.note(&plan);
         let tls = plan.has_tls().then(|| Tls::create(dir.path())).transpose()?.map(Rc::new);
-        allow_full_disks(plan.disaster_site(FaultKind::FullDisks).is_some());
+        let fills = |kind| plan.disaster_site(kind).is_some();
+        allow_full_disks(fills(FaultKind::FullDisks) || fills(FaultKind::OneFullDisk));
         let mut tables = vec![DATA];
         tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
         tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));

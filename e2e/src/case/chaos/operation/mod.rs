@@ -5,6 +5,9 @@ mod forced;
 mod planned;
 mod rejoin;
 mod tables;
+mod tenant;
+
+pub use planned::{settled_shards, stores_of};
 
 use super::Result;
 use super::plan::{Operation, Round, name};
@@ -31,6 +34,7 @@ pub async fn run(world: &World, round: &Round) -> Result {
         Operation::MetadataRecovery => forced::recover_metadata(world, site).boxed_local(),
         Operation::TableMove => tables::move_tables(world, round).boxed_local(),
         Operation::Recreate => tables::recreate(world, round, rng).boxed_local(),
+        Operation::TenantLimits => tenant::limit_tenant(world, round).boxed_local(),
         // These record their steps in the journal themselves.
         Operation::Failover => return forced::failover(world, round, rng).boxed_local().await,
         Operation::ShardRecovery => return forced::recover_shards(world, round, rng).boxed_local().await,

@@ -109,17 +109,21 @@ async fn undelete_older_table(world: &World, round: &Round) -> Result {
     delete(site, &name, true).await
 }
 
-async fn create(world: &World, site: usize, name: &str) -> Result {
+pub(super) fn table_manifest(world: &World, site: usize, name: &str) -> String {
     let spec = json!({
         "storeCluster": STORE_CLUSTER, "replication": {"factor": world.plan.sites[site].factor},
         "partitioning": {"type": "hash", "shards": 2},
     });
-    let object = manifest("Table", name, spec);
+    manifest("Table", name, spec)
+}
+
+async fn create(world: &World, site: usize, name: &str) -> Result {
+    let object = table_manifest(world, site, name);
     eventually("a new table", async || world.sites[site].admin.apply(&object, false).await).await.map(drop)
 }
 
 /// Opens tables with a new client, which has no route of an earlier table.
-async fn open(site: &Site, names: [&str; 2]) -> Result<[Table; 2]> {
+pub(super) async fn open(site: &Site, names: [&str; 2]) -> Result<[Table; 2]> {
     eventually(&format!("the tables {names:?} to open"), async || {
         let client = Client::connect(site.options.clone()).await?;
         Ok::<_, undb_sdk::Error>([client.table(names[0]).await?, client.table(names[1]).await?])
@@ -128,7 +132,7 @@ async fn open(site: &Site, names: [&str; 2]) -> Result<[Table; 2]> {
 }
 
 /// Deletes a table, and waits until new clients cannot open it. Unless it `purges`, the data is kept for `undb undelete`.
-async fn delete(site: &Site, name: &str, purges: bool) -> Result {
+pub(super) async fn delete(site: &Site, name: &str, purges: bool) -> Result {
     let command = format!("delete table {name}{}", if purges { " --now" } else { "" });
     site.run_or(&command, |output| output.code == EXIT_NOT_FOUND).await?;
     eventually(&format!("the route of table {name} to go"), async || {

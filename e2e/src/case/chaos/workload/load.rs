@@ -3,10 +3,10 @@
 use super::client::CallError;
 use super::ledger::Ledger;
 use super::{Subject, WORKLOADS};
-use crate::case::Failure;
 use crate::case::chaos::plan::{Plan, TRANSACTIONS, rng_for};
 use crate::case::chaos::world::{LEDGER, World};
-use crate::case::chaos::{POLL, Result, eventually};
+use crate::case::chaos::{PATIENCE, POLL, Result};
+use crate::case::{Failure, ask_until};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rand::RngExt;
@@ -134,7 +134,13 @@ impl Load {
 
     /// Writes to every subject that is not paused.
     pub async fn burst(&self) -> Result {
-        self.await_writes(self.subjects.iter().collect()).await
+        self.await_writes(self.subjects.iter().collect(), "", PATIENCE).await
+    }
+
+    /// Like `burst`, with a time limit. It leaves out the locks, whose clients wait for a TTL on purpose.
+    pub async fn burst_within(&self, when: &str, patience: Duration) -> Result {
+        let subjects = self.subjects.iter().filter(|subject| subject.workload != "locks");
+        self.await_writes(subjects.collect(), when, patience).await
     }
 
     /// Fails unless every workload that is not paused gets another write acknowledged.
@@ -142,12 +148,12 @@ impl Load {
         let running = self.subjects.iter().filter(|subject| subject.pauses.get() == 0);
         let one_each: BTreeMap<_, _> =
             running.map(|subject| ((subject.workload, subject.home), subject)).collect();
-        self.await_writes(one_each.into_values().collect()).await
+        self.await_writes(one_each.into_values().collect(), "", PATIENCE).await
     }
 
-    async fn await_writes(&self, subjects: Vec<&Subject>) -> Result {
+    async fn await_writes(&self, subjects: Vec<&Subject>, when: &str, patience: Duration) -> Result {
         subjects.iter().for_each(|subject| subject.writes_wanted.set(subject.writes.get() + 1));
-        eventually("every workload to make progress", async || {
+        ask_until(format!("every workload to make progress {when}").trim_end(), patience, POLL, async || {
             self.hurry.notify_waiters();
             let stuck = subjects.iter().find(|subject| subject.owes_a_write());
             stuck.map_or(Ok(()), |subject| {
