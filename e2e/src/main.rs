@@ -27,7 +27,7 @@ struct Args {
     /// Run each case with this many consecutive seeds, starting at --seed
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// Shards of the table of kill9, frozen and memory-shards
+    /// Shards of the table of kill9, frozen, full-load and memory-shards
     #[arg(long, default_value_t = 6, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
     /// List the cases and exit

@@ -7,6 +7,7 @@ pub mod chaos;
 pub mod clocks;
 pub mod cold_clients;
 pub mod frozen;
+pub mod full_load;
 pub mod graph_bank;
 pub mod graph_crash;
 pub mod graph_drivers;
@@ -50,7 +51,7 @@ pub struct Run {
     pub duration: Duration,
     /// Decides everything random that the case itself decides.
     pub seed: u64,
-    /// Of the table of kill9, frozen and memory-shards.
+    /// Of the table of kill9, frozen, full-load and memory-shards.
     pub shards: u32,
 }
 
@@ -101,6 +102,8 @@ pub enum Case {
     Kill9,
     /// Pauses leaders for longer than their lease while others write, and reads from them as they resume. Checks that no lease read or read-index read is stale
     Frozen,
+    /// Writes to --shards shards as fast as the stores allow, without a CPU limit and then on half a core each. Checks that the cluster stays healthy and no leader moves. Needs root
+    FullLoad,
     /// Imports the Debian package index with an interruption, and compares every value with the source
     Import,
     /// Measures `undb import graph` across concurrency, batch size and shards in 6 minutes (only the extreme setting if --seconds is below 60). Checks that nothing crashes and the automatic mode is within 10% of the best
@@ -183,6 +186,8 @@ pub enum Case {
     K8sLoad,
     /// Kubernetes: checks that a store may stop only when its shards allow it, and that the same run fails without the availability gate
     K8sGate,
+    /// Kubernetes: checks that a rolling update waits beside a store that is cut off from its peers, and that its status says why
+    K8sCutOff,
     /// Kubernetes: nodes crash, return, stay down and are partitioned, and a Pod is deleted
     K8sMachine,
     /// Kubernetes: the operator is killed repeatedly and paused past its lease, and its webhook is unavailable
@@ -240,6 +245,7 @@ impl Case {
             Case::SnapshotHold => snapshot_hold::run(run, &options.snapshot_hold).await,
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
+            Case::FullLoad => full_load::run(run).await,
             Case::Import => import::run(run).await,
             Case::GraphImport => graph_import::run(run).await,
             Case::GraphNeo4j => graph_neo4j::run(run, &options.graph_neo4j).await,
@@ -281,6 +287,7 @@ impl Case {
             Case::K8sData => k8s::data::run(run).await,
             Case::K8sLoad => k8s::load::run(run).await,
             Case::K8sGate => k8s::gate::run(run).await,
+            Case::K8sCutOff => k8s::cut_off::run(run).await,
             Case::K8sMachine => k8s::machine::run(run).await,
             Case::K8sOperator => k8s::operator::run(run).await,
             Case::K8sControl => k8s::control::run(run).await,

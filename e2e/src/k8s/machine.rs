@@ -73,6 +73,23 @@ impl Machines {
         firewall(node, "-D").await
     }
 
+    /// Drops the packets between some addresses and the present and future Pods of a node, except those in `spared`. `change`
+    /// is `-I`, or `-D` to end it.
+    pub async fn separate(self, node: &str, from: &[String], spared: &[String], change: &str) -> Result<()> {
+        // A rule that is inserted later takes precedence.
+        let rules = from
+            .iter()
+            .map(|address| (address, "DROP"))
+            .chain(spared.iter().map(|address| (address, "ACCEPT")));
+        for (address, target) in rules {
+            for end in ["-s", "-d"] {
+                docker(&["exec", node, "iptables", "-w", change, "FORWARD", end, address, "-j", target])
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
     /// What a volume held is gone. The machine must be dead: nobody may have a file open.
     pub async fn wipe(self, node: &str, directory: &str) -> Result<()> {
         let image = docker(&["inspect", "--format", "{{.Config.Image}}", node]).await?;

@@ -5,6 +5,7 @@ pub mod backup;
 mod budgets;
 pub mod changes;
 pub mod control;
+pub mod cut_off;
 pub mod data;
 pub mod gate;
 mod go_app;
