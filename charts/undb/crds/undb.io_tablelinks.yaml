@@ -61,6 +61,9 @@ spec:
           spec:
             description: Desired state of the TableLink.
             properties:
+              allowUnencrypted:
+                description: "Lets a site with unencrypted stores join, although the table is on encrypted stores at this site. Default: false."
+                type: boolean
               bytesPerSecond:
                 description: "Limit of the compressed data that this site receives from each other site. Default: no limit."
                 maxLength: 32
