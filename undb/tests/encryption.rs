@@ -136,8 +136,10 @@ async fn encrypted_data_reaches_a_plain_backup_store_or_site_only_on_request() {
     until("the refusal", || {
         plain.run(&["get", "links", "linked", "-o", "json"]).says("spec.allowUnencrypted")
     });
-    let has_arrived =
-        || plain.run(&["kv", "get", "card", "--table", "linked", "--timeout", "1"]).text() == "secret";
+    let has_arrived = || {
+        plain.run(&["kv", "get", "card", "--table", "linked", "--stale-ms", "any", "--timeout", "2"]).text()
+            == "secret"
+    };
     assert!(!has_arrived());
     assert_eq!(apply("TableLink", "linked", link("east", true)).code, 0);
     until("the copy", has_arrived);

@@ -11,11 +11,10 @@ use undb_sdk::{Client, ErrorCode, Span};
 
 /// Deletes a table, and creates another with its name.
 pub async fn replace_table(client: Client, name: &str) {
-    let spec = serde_json::json!({"partitioning": {"type": "hash", "shards": 1}});
     let old_id = must(client.table(name).await).id();
     must(client.delete_table(name).await);
     let poll = Poll::new("the route of the new table");
-    while shared::create_table(&client, name, spec.clone()).await.id() == old_id {
+    while shared::create_table(&client, name, shared::hash_spec(1)).await.id() == old_id {
         must(poll.pause("the router has the old table").await);
     }
 }

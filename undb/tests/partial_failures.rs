@@ -32,6 +32,7 @@ impl World {
         let (network, machines) = (Network::default(), must(Machines::build()));
         let shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };
         let prepare = |role: &mut Role| {
+            role.config += if role.role == "proxy" { "tables = [\"t\"]\n" } else { "" };
             change(role, &machines);
             network.relay(role).map(|()| Vec::new())
         };

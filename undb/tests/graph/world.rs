@@ -1,29 +1,29 @@
 //! Graphs in a shared cluster of their own, because their tests create hundreds of shards.
 
-use crate::harness::shared::{SharedCluster, create_table};
-use crate::harness::{Dev, connect};
-use serde_json::{Value, json};
+use crate::harness::Dev;
+use crate::harness::shared::{SharedCluster, hash_spec};
+use serde_json::Value;
 use undb_graph::{GraphTable, Settings};
 use undb_sdk::{Client, Table};
 
 pub use crate::harness::PATIENCE;
 
+static CLUSTER: SharedCluster = SharedCluster::new();
+
 pub fn dev() -> &'static Dev {
-    static CLUSTER: SharedCluster = SharedCluster::new();
     CLUSTER.dev()
 }
 
 pub async fn client() -> Client {
-    connect(&dev().api).await
+    CLUSTER.client().await
 }
 
-/// Creates a hash table, and waits until it is ready.
 pub async fn table(name: &str, shards: u32) -> Table {
-    table_with(name, json!({"partitioning": {"type": "hash", "shards": shards}})).await
+    CLUSTER.table(name, hash_spec(shards)).await
 }
 
 pub async fn table_with(name: &str, spec: Value) -> Table {
-    create_table(&client().await, name, spec).await
+    CLUSTER.table(name, spec).await
 }
 
 /// The size of a test: `long` where `UNDB_LONG` is set, which wants a release build.

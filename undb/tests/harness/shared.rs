@@ -46,26 +46,40 @@ impl SharedCluster {
         USED.with_borrow_mut(|used| used.push(running));
         dev
     }
+
+    /// Returns a new client, because a client lives no longer than the runtime of its test.
+    pub async fn client(&self) -> Client {
+        connect(&self.dev().api).await
+    }
+
+    /// Creates a table, and waits until it is ready.
+    pub async fn table(&self, name: &str, spec: Value) -> Table {
+        create_table(&self.client().await, name, spec).await
+    }
 }
 
-/// Returns the cluster of all tests but the graphs'.
+/// The cluster of all tests but the graphs'.
+static CLUSTER: SharedCluster = SharedCluster::new();
+
 pub fn dev() -> &'static Dev {
-    static CLUSTER: SharedCluster = SharedCluster::new();
     CLUSTER.dev()
 }
 
-/// Returns a new client, because a client lives no longer than the runtime of its test.
 pub async fn client() -> Client {
-    connect(&dev().api).await
+    CLUSTER.client().await
 }
 
-/// A new hash table, once it is ready.
 pub async fn table(name: &str, shards: u32) -> Table {
-    table_with(name, json!({"partitioning": {"type": "hash", "shards": shards}})).await
+    CLUSTER.table(name, hash_spec(shards)).await
 }
 
 pub async fn table_with(name: &str, spec: Value) -> Table {
-    create_table(&client().await, name, spec).await
+    CLUSTER.table(name, spec).await
+}
+
+/// Returns the spec of a hash table.
+pub fn hash_spec(shards: u32) -> Value {
+    json!({"partitioning": {"type": "hash", "shards": shards}})
 }
 
 /// Creates a table in the client's cluster, and waits until it is ready.
