@@ -454,6 +454,24 @@ async fn a_site_that_falls_far_behind_does_not_fill_the_disks_of_its_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+async fn values_of_the_largest_size_cross_a_link() {
+    let [east, west] = sites().await;
+    let spec = json!({"replication": {"factor": 1}, "partitioning": {"type": "range", "splitKeys": ["m"]}});
+    let (table, large) = (east.table("t", spec).await, vec![7; undb_types::VALUE_BYTES_MAX]);
+    must(table.put("copied", large.clone()).await);
+    east.dev.good(&["link", "add", "t", "--to", &west.dev.api]);
+    must(table.put("streamed", large.clone()).await);
+    await_equal(&[&east, &west], "t").await;
+    let writes = [Mutation::put("a", "small"), Mutation::put("b", large), Mutation::put("z", "small")];
+    let commit =
+        writes.into_iter().fold(undb_sdk::Commit::new(), |commit, write| commit.write(&table, write));
+    assert!(must(commit.run().await).is_committed());
+    await_equal(&[&east, &west], "t").await;
+    await_phase(&west, "t", "Replicating", "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
     let [east, west] = sites().await;
     east.dev.good(&["link", "add", "default", "--to", &west.dev.api]);

@@ -69,9 +69,11 @@ pub fn write_from_wire(
     if let Some(at) = mutations.iter().position(|m| matches!(m.op, Op::DeleteRange { .. })) {
         return delete_range(mutations, at, range);
     }
+    // A link sends its mark with every record, including one that is larger than a batch.
+    let is_single = matches!(&mutations[..], [_] | [_, Mutation { op: Op::Mark(_), .. }]);
     let command = Command { request: id.and_then(request_id), action: Action::Write(mutations) };
     let bytes = undb_engine::command::encoded_len(&command);
-    if len > 1 && bytes > BATCH_BYTES_MAX {
+    if !is_single && bytes > BATCH_BYTES_MAX {
         return Err(too_large(format!(
             "a batch of {bytes} bytes is too large; at most {BATCH_BYTES_MAX} are allowed"
         )));
