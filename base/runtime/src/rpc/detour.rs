@@ -74,6 +74,11 @@ impl Detours {
         Ok((patient_channel_until(&via, credentials, progress, Some(replaced))?, origin))
     }
 
+    /// Returns true if new channels to a store lead through another store.
+    pub fn is_in_use(&self, store: u64) -> bool {
+        self.0.lock().get(&store).is_some_and(|link| link.via.is_some())
+    }
+
     /// Starts a search for a detour in the background, after a call could not connect to a store. `stores` has the IDs and
     /// addresses of the stores that may forward calls.
     pub fn search<'a>(

@@ -24,6 +24,8 @@ use undb_runtime::rpc;
 const MESSAGE_BYTES: usize = 256 << 10;
 /// A session that takes longer to open is given up, so that the next step can take a detour.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a call that is waiting checks whether its link is broken. The session's own pings take much longer to find that.
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The sessions by store. Leaf lock.
 #[derive(Default)]
@@ -31,6 +33,8 @@ pub struct Peers(Mutex<HashMap<u64, Arc<Peer>>>);
 
 struct Peer {
     address: String,
+    /// It does not lead through a third store.
+    is_direct: bool,
     /// Bounded by the transactions in progress, which hold request memory, and by the steps that are being resolved.
     requests: mpsc::UnboundedSender<v1::KvRequest>,
     last_id: AtomicU64,
@@ -80,15 +84,38 @@ impl StepSender {
         let silent = || wire_error(ErrorCode::Unavailable, format!("store {store_id} does not answer"));
         let peer = self.peer(store_id).ok_or_else(silent)?;
         let call = Call { peer: &peer, id: peer.last_id.fetch_add(1, Relaxed) + 1 };
-        let (sender, response) = oneshot::channel();
+        let (sender, mut response) = oneshot::channel();
         peer.waiting.lock().as_mut().ok_or_else(silent)?.insert(call.id, sender);
         let request = v1::KvRequest { id: call.id, header: Some(header), op: Some(op) };
         peer.requests.send(request).map_err(|_| silent())?;
-        let response = timeout_at(deadline, response).await.ok().and_then(Result::ok).ok_or_else(silent)?;
+        let response = loop {
+            match timeout_at(deadline.min(Instant::now() + LINK_CHECK_INTERVAL), &mut response).await {
+                Ok(response) => break response.map_err(|_| silent())?,
+                Err(_) if Instant::now() >= deadline => return Err(silent()),
+                Err(_) => self.check_link(store_id, &peer),
+            }
+        };
         match response.result {
             Some(v1::kv_response::Result::Error(error)) => Err(error),
             result => result.ok_or_else(|| unexpected_response(store_id)),
         }
+    }
+
+    /// Looks for a detour if Raft has noticed a failure of a direct session's link. Ends the session once there is one.
+    fn check_link(&self, store_id: u64, peer: &Peer) {
+        if peer.is_direct && self.detours.is_in_use(store_id) {
+            *peer.waiting.lock() = None;
+        } else if peer.is_direct && self.host.is_silent(store_id) {
+            self.search_detour(store_id, &peer.address);
+        }
+    }
+
+    fn search_detour(&self, store_id: u64, address: &str) {
+        let (stores, _) = self.addresses.all();
+        let others =
+            stores.iter().filter(|(id, _)| **id != self.names.store_id && !self.host.is_silent(**id));
+        let others = others.map(|(id, address)| (*id, address.as_str()));
+        self.detours.search(store_id, address, self.host.credentials(), others);
     }
 
     /// Returns the session with a store, or `None` if its address is unknown.
@@ -101,17 +128,20 @@ impl StepSender {
         }
         // The last session has failed, or Raft has noticed a failure first.
         if has_failed || self.host.is_silent(store_id) {
-            let (stores, _) = self.addresses.all();
-            let others =
-                stores.iter().filter(|(id, _)| **id != self.names.store_id && !self.host.is_silent(**id));
-            let others = others.map(|(id, address)| (*id, address.as_str()));
-            self.detours.search(store_id, &address, self.host.credentials(), others);
+            self.search_detour(store_id, &address);
         }
+        let is_direct = !self.detours.is_in_use(store_id);
         let channel = self.detours.channel(store_id, &address, self.host.credentials(), Default::default());
         let client = channel.map(|(channel, origin)| KvClient::with_origin(channel, origin)).ok()?;
         let (requests, queued) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Some(HashMap::default())));
-        let peer = Arc::new(Peer { address, requests, last_id: AtomicU64::new(0), waiting: waiting.clone() });
+        let peer = Arc::new(Peer {
+            address,
+            is_direct,
+            requests,
+            last_id: AtomicU64::new(0),
+            waiting: waiting.clone(),
+        });
         // A session that is replaced ends when its last caller has left.
         self.peers.0.lock().insert(store_id, peer.clone());
         let closing = self.lifecycle.closing.clone();
