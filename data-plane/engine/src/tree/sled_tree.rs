@@ -5,6 +5,7 @@
 //! ## Invariants
 //! - Overlays are filled, and chunks of rows are read, under the writer lock: a reader sees one moment.
 
+mod db;
 mod open;
 mod size;
 
@@ -17,7 +18,8 @@ use super::shared::{Shared, Switch};
 use super::{Applied, Item, RecordMeta, Row, Rows, Tree, TreeBatch, TreeSnapshot, TreeStats, Wants};
 use crate::error::{EngineError, Result, may_wait};
 use bytes::Bytes;
-use open::{allocate_last_segment, flush_error, open_db, sled_error};
+use db::Db;
+use open::{open_db, sled_error};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -39,14 +41,12 @@ struct Core {
     group: GroupId,
     shared: Arc<Shared>,
     /// Switched by install.
-    db: RwLock<Arc<sled::Db>>,
+    db: RwLock<Arc<Db>>,
     writer: Mutex<Writer>,
     /// Changed under `writer`, which is held over I/O. Leaf lock.
     applied: RwLock<Applied>,
     durable: RwLock<Option<LogId>>,
     generation: Mutex<u64>,
-    /// The last result of `allocate_last_segment` in a flush of this generation. Leaf lock.
-    allocated_for: Mutex<Option<u64>>,
     health: Health,
 }
 
@@ -71,14 +71,13 @@ impl SledTree {
             applied: RwLock::new(applied),
             writer: Mutex::new(Writer { counts, ..Writer::default() }),
             generation: Mutex::new(generation),
-            allocated_for: Mutex::new(None),
             health: Health::new(group, Arc::clone(&shared.suspects)),
         };
         Ok(SledTree { core: Arc::new(core) })
     }
 
     /// No more use of this tree; sled is closed when the last reader is gone.
-    pub fn retire(&self) -> Weak<sled::Db> {
+    pub fn retire(&self) -> Weak<Db> {
         self.core.health.retire();
         Arc::downgrade(&self.core.db())
     }
@@ -117,7 +116,7 @@ impl SledTree {
 }
 
 impl Core {
-    fn db(&self) -> Arc<sled::Db> {
+    fn db(&self) -> Arc<Db> {
         Arc::clone(&self.db.read())
     }
 
@@ -142,7 +141,7 @@ impl Core {
     fn rows_over(
         self: &Arc<Self>,
         overlay: Arc<Overlay>,
-        db: Arc<sled::Db>,
+        db: Arc<Db>,
         bounds: Bounds,
         reverse: bool,
     ) -> SledRows {
@@ -165,14 +164,10 @@ impl Core {
         }
         let step = |name| self.shared.fs.step(name).map_err(|e| EngineError::io(name, e));
         let flushed = step("engine.sled.flush.begin")
-            .and_then(|()| self.db().flush().map_err(|e| flush_error("flush", e)))
-            .and_then(|_| step("engine.sled.flush.end"));
+            .and_then(|()| self.db().flush_durably("flush"))
+            .and_then(|()| step("engine.sled.flush.end"));
         flushed.map_err(|e| self.health.failed(&self.shared, e))?;
         *self.durable.write() = applied;
-        let generation = *self.generation.lock();
-        let dir = self.shared.tree_dir(self.group, generation);
-        let mut allocated_for = self.allocated_for.lock();
-        *allocated_for = allocate_last_segment(&dir, *allocated_for);
         Ok(applied)
     }
 }
@@ -180,7 +175,7 @@ impl Core {
 /// A lazily read range.
 struct SledRows {
     core: Arc<Core>,
-    db: Arc<sled::Db>,
+    db: Arc<Db>,
     overlay: Arc<Overlay>,
     /// What was not read yet.
     bounds: Option<Bounds>,
@@ -265,7 +260,7 @@ fn lookup(db: &sled::Db, key: &[u8]) -> Result<Option<Entry>> {
 /// A view at P: rows as they were, by way of the overlay.
 struct SledSnapshot {
     core: Arc<Core>,
-    db: Arc<sled::Db>,
+    db: Arc<Db>,
     overlay: Arc<Overlay>,
     applied: Applied,
 }
@@ -429,9 +424,7 @@ impl Tree for SledTree {
                 return Err(error);
             }
         };
-        let built = fill(&db, &applied, items).inspect(|_| {
-            allocate_last_segment(&dir, None);
-        });
+        let built = fill(&db, &applied, items);
         let db = Arc::new(db);
         let switch = Switch { group: core.group, from: *core.generation.lock(), to: generation };
         let switched = built.and_then(|counts| core.shared.switch(switch, &[]).map(|()| counts));
@@ -449,7 +442,6 @@ impl Tree for SledTree {
         *core.applied.write() = applied;
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
-        *core.allocated_for.lock() = None;
         core.shared.doom(core.shared.tree_dir(core.group, old_generation), Arc::downgrade(&old) as _);
         Ok(())
     }
@@ -489,7 +481,7 @@ fn sled_batch(pairs: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> sled::Batch {
 }
 
 /// Fills a new generation.
-fn fill(db: &sled::Db, applied: &Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<Counts> {
+fn fill(db: &Db, applied: &Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<Counts> {
     let mut ledger = Ledger::default();
     let mut pairs = Vec::new();
     for item in items {
@@ -514,6 +506,6 @@ fn fill(db: &sled::Db, applied: &Applied, items: &mut dyn Iterator<Item = Result
     }
     pairs.push((APPLIED_KEY.to_vec(), Some(encode_applied(applied, ledger.counts))));
     db.apply_batch(sled_batch(pairs)).map_err(|e| sled_error("install", e))?;
-    db.flush().map_err(|e| flush_error("install", e))?;
+    db.flush_durably("install")?;
     Ok(ledger.counts)
 }

@@ -1,7 +1,9 @@
 //! Opening sled's directory, and what its errors mean.
 
+use super::db::Db;
 use crate::error::{EngineError, Result};
 use crate::tree::shared::Shared;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use undb_types::GroupId;
 use undb_vfs::{is_unreadable, preallocate_native};
@@ -26,7 +28,7 @@ pub fn flush_error(what: &str, error: sled::Error) -> EngineError {
 }
 
 /// Opens or creates the directory of a generation.
-pub fn open_db(shared: &Shared, group: GroupId, generation: u64) -> Result<sled::Db> {
+pub fn open_db(shared: &Shared, group: GroupId, generation: u64) -> Result<Db> {
     let dir = shared.tree_dir(group, generation);
     let config = |path| {
         sled::Config::default()
@@ -38,11 +40,10 @@ pub fn open_db(shared: &Shared, group: GroupId, generation: u64) -> Result<sled:
     loop {
         remove_torn_snapshots(shared, &dir)?;
         let native = shared.fs.native_dir(&dir).map_err(|e| EngineError::io("sled: copy to TMPDIR", e))?;
-        match config(native.clone()).open() {
-            Ok(db) => {
-                allocate_last_segment(&native, None);
-                return Ok(db);
-            }
+        // sled panics at some damage, which must cost only this tree.
+        let opened = catch_unwind(AssertUnwindSafe(|| config(native.clone()).open()));
+        match opened.map_err(|_| EngineError::corrupt("sled tree", "sled cannot recover its files"))? {
+            Ok(db) => return Db::new(db, native),
             Err(e) if tries_left > 0 && is_locked(&e) => tries_left -= 1,
             Err(e) => return Err(sled_error("open", e)),
         }
