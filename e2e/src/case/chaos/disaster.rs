@@ -139,13 +139,14 @@ async fn crash_on_full_disks(world: &World, number: usize, endure: impl Future<O
 async fn cut_power(world: &World, site: &Site, endure: impl Future<Output = ()>) -> Result {
     let stores = site.processes("store");
     world.load.rush(world.load.await_progress()).await?;
-    site.allow_exit(&stores);
+    // A process must not outlive its disk.
+    for name in &stores {
+        site.process(name).await.freeze().await?;
+    }
     site.disks.values().try_for_each(|disk| disk.cut_power())?;
     site.kill(&stores).await;
     endure.await;
     site.disks.values().try_for_each(|disk| disk.restore_power())?;
-    // One call ends `allow_exit`, and the other ends `kill`.
-    site.revive(&stores).await?;
     site.revive(&stores).await
 }
 

@@ -93,6 +93,9 @@ impl Load {
             }
             let site = subject.home.unwrap_or(world.primary.get());
             let mut log = format!("{} at site {}: ", subject.key, world.sites[site].name);
+            if subject.owes_a_write() {
+                subject.model.prefer_write();
+            }
             subject.in_flight.update(|count| count + 1);
             let began = Instant::now();
             let reply = subject.model.step(world.client(site, subject.table), &mut rng, &mut log).await;

@@ -109,6 +109,8 @@ pub trait Model {
         rng: &'a mut StdRng,
         log: &'a mut String,
     ) -> LocalBoxFuture<'a, Reply<bool>>;
+    /// Makes the next step a write, where the model would choose a read by chance.
+    fn prefer_write(&self) {}
     /// Reads the subject from any copy of its table, and checks its structure.
     fn read<'a>(&'a self, client: &'a Client) -> LocalBoxFuture<'a, Reply<State>>;
     /// Returns the periods in which the subject may have held a state.

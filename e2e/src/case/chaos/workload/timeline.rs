@@ -48,12 +48,15 @@ pub struct Timeline<V: Value> {
     acknowledged: RefCell<Vec<u64>>,
     /// After an error, the client reads until the value is available, which keeps unknown outcomes few.
     has_failed: Cell<bool>,
+    prefers_write: Cell<bool>,
 }
 
 impl<V: Value> Timeline<V> {
     pub fn new(value: V) -> Self {
-        let (candidates, current, past, last_id, acknowledged, has_failed) = Default::default();
-        let timeline = Self { value, candidates, current, past, last_id, acknowledged, has_failed };
+        let (candidates, current, past, last_id, acknowledged, has_failed, prefers_write) =
+            Default::default();
+        let timeline =
+            Self { value, candidates, current, past, last_id, acknowledged, has_failed, prefers_write };
         timeline.restart(State::new());
         timeline
     }
@@ -103,7 +106,8 @@ impl<V: Value> Timeline<V> {
     }
 
     async fn call(&self, client: &Client, rng: &mut StdRng, log: &mut String) -> Reply<bool> {
-        if self.has_failed.get() || rng.random_bool(0.2) {
+        let prefers_write = self.prefers_write.take();
+        if self.has_failed.get() || (rng.random_bool(0.2) && !prefers_write) {
             *log += "read ";
             let seen = self.value.read(client).await?;
             *log += &abridged(&seen);
@@ -134,6 +138,10 @@ impl<V: Value> Model for Timeline<V> {
         log: &'a mut String,
     ) -> LocalBoxFuture<'a, Reply<bool>> {
         self.call(client, rng, log).inspect(|reply| self.has_failed.set(reply.is_err())).boxed_local()
+    }
+
+    fn prefer_write(&self) {
+        self.prefers_write.set(true);
     }
 
     fn read<'a>(&'a self, client: &'a Client) -> LocalBoxFuture<'a, Reply<State>> {
