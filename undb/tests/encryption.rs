@@ -115,6 +115,11 @@ async fn encrypted_data_reaches_a_plain_backup_store_or_site_only_on_request() {
 
     assert_refused(dev.run(&["link", "add", "cards", "--to", &plain.api]));
     assert_ne!(plain.run(&["get", "tables", "cards"]).code, 0);
+    // A switchover would send the encrypted site's writes the other way.
+    assert_eq!(apply_at(&plain, "Table", "public", table("default")).code, 0);
+    until("the table", || plain.run(&["kv", "put", "key", "value", "--table", "public"]).code == 0);
+    assert_refused(plain.run(&["link", "add", "public", "--to", &dev.api]));
+    plain.good(&["link", "add", "public", "--to", &dev.api, ALLOW]);
 
     // Manifests have the same check, and only the encrypted site can waive it.
     let link = |site: &str, allows: bool| {

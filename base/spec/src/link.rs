@@ -45,7 +45,7 @@ pub struct TableLinkSpec {
     /// Links the table even if it has literal keys at only some sites. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ignore_hash_tags: bool,
-    /// Lets a site with unencrypted stores join, although the table is on encrypted stores at this site. Default: false.
+    /// Allows the link although the table is on encrypted stores at this site, and on unencrypted stores at another. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_unencrypted: bool,
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.

@@ -62,7 +62,7 @@ spec:
             description: Desired state of the TableLink.
             properties:
               allowUnencrypted:
-                description: "Lets a site with unencrypted stores join, although the table is on encrypted stores at this site. Default: false."
+                description: "Allows the link although the table is on encrypted stores at this site, and on unencrypted stores at another. Default: false."
                 type: boolean
               bytesPerSecond:
                 description: "Limit of the compressed data that this site receives from each other site. Default: no limit."

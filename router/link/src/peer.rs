@@ -105,9 +105,8 @@ impl Peer {
              the same `spec.literalKeys`, or set spec.ignoreHashTags if there are no such keys"
         } else if record.is_active != ours.is_active {
             "its link has another spec.mode"
-        } else if would_decrypt(linked, &state, &record) {
-            "its table is on encrypted stores, but this site's is not; move this table to an encrypted StoreCluster, or set \
-             spec.allowUnencrypted in the TableLink of that site"
+        } else if let Some(refusal) = unwanted_plaintext(linked, &state, &record) {
+            refusal
         } else {
             return Ok(Greeting {
                 has_same_sites: state.sites == own.sites,
@@ -120,15 +119,23 @@ impl Peer {
     }
 }
 
-/// Returns true if joining would copy another site's encrypted records to unencrypted stores, without that site's consent.
-fn would_decrypt(own: &Linked, other: &SiteState, record: &LinkRecord) -> bool {
-    let is_joining = own.record.stage() == LinkStage::Pending;
-    let is_source = record.stage() != LinkStage::Pending;
-    is_joining
-        && is_source
-        && other.is_encrypted()
-        && !other.allows_unencrypted
-        && own.is_encrypted != Some(true)
+/// Refuses to join a site if only one of the two is encrypted, and that one has not consented. The direction makes no
+/// difference, because either site can become the primary.
+fn unwanted_plaintext(own: &Linked, other: &SiteState, record: &LinkRecord) -> Option<&'static str> {
+    if own.record.stage() != LinkStage::Pending || record.stage() == LinkStage::Pending {
+        return None;
+    }
+    match (own.is_encrypted, other.is_encrypted) {
+        (None | Some(false), Some(true)) if !other.allows_unencrypted => Some(
+            "its table is on encrypted stores, but this site's is not; move this table to an encrypted StoreCluster, or set \
+             spec.allowUnencrypted in the TableLink of that site",
+        ),
+        (Some(true), Some(false)) if !own.spec.allow_unencrypted => Some(
+            "its table is on unencrypted stores, and would receive this site's writes; move that table to an encrypted \
+             StoreCluster, or set spec.allowUnencrypted in the TableLink of this site",
+        ),
+        _ => None,
+    }
 }
 
 /// What another site has said.

@@ -157,6 +157,7 @@ impl World {
             let spec = json!({
                 "table": table, "site": site.name, "primary": {"site": self.sites[0].name, "epoch": 1},
                 "mode": if self.plan.is_active { "Active" } else { "Standby" }, "sites": entries,
+                "allowUnencrypted": true,
             });
             apply(&site.options, &manifest("TableLink", table, spec)).await?;
         }

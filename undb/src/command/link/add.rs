@@ -55,7 +55,7 @@ pub struct Args {
     /// StoreCluster of a table that is created [default: as at this site]
     #[arg(long, value_name = "NAME", help_heading = "Link")]
     store_cluster: Option<String>,
-    /// Allow a link from encrypted to unencrypted stores
+    /// Allow a link between encrypted and unencrypted stores
     #[arg(long, help_heading = "Link")]
     allow_unencrypted: bool,
     /// Link the table even if it has literal keys at only one of the two sites
@@ -195,9 +195,6 @@ impl Args {
         let mut link = self.link(sides, &name, known)?;
         let mut other_link = Link { object: link.object.clone(), status: LinkProgress::default() };
         other_link.object.spec.site.clone_from(&self.to_site);
-        other_link.object.spec.allow_unencrypted = false;
-        let is_encrypted = table["status"]["encrypted"] == true;
-        link.object.spec.allow_unencrypted |= is_encrypted && self.allow_unencrypted;
 
         let mut other_table = match fetch(&sides[1].admin, Kind::Tables, &name, "").await {
             Ok(mut found) => found.pop().unwrap_or_default(),
@@ -235,17 +232,21 @@ impl Args {
                 )));
             }
         }
-        if is_encrypted && !is_resumed && !link.object.spec.allow_unencrypted {
-            let store_cluster = output::field(&other_table, "/spec/storeCluster");
-            let found = fetch(&sides[1].admin, Kind::StoreClusters, &store_cluster, "")
-                .await
-                .map_err(at_other_site)?;
-            if !found.iter().any(|found| found["status"]["encrypted"] == true) {
-                return Err(Failure::invalid(format!(
-                    "table {name} is on encrypted stores, but StoreCluster {store_cluster} of the other site is not \
-                     encrypted; choose another with --store-cluster, or add --allow-unencrypted"
-                )));
-            }
+        let store_cluster = output::field(&other_table, "/spec/storeCluster");
+        let found =
+            fetch(&sides[1].admin, Kind::StoreClusters, &store_cluster, "").await.map_err(at_other_site)?;
+        let is_encrypted = table["status"]["encrypted"] == true;
+        let is_other_encrypted = found.iter().any(|found| found["status"]["encrypted"] == true);
+        link.object.spec.allow_unencrypted |= is_encrypted && self.allow_unencrypted;
+        other_link.object.spec.allow_unencrypted = is_other_encrypted && self.allow_unencrypted;
+        let is_allowed = if is_encrypted { &link } else { &other_link }.object.spec.allow_unencrypted;
+        if is_encrypted != is_other_encrypted && !is_allowed && !is_resumed {
+            let [own, other] =
+                if is_encrypted { ["encrypted", "unencrypted"] } else { ["unencrypted", "encrypted"] };
+            return Err(Failure::invalid(format!(
+                "table {name} is on {own} stores, but StoreCluster {store_cluster} of the other site is {other}; choose \
+                 another with --store-cluster, or add --allow-unencrypted"
+            )));
         }
         for (side, table) in sides.iter().zip([&mut table, &mut other_table]) {
             table.as_object_mut().map(|fields| fields.remove("status"));
