@@ -460,7 +460,7 @@ impl Call<'_> {
         let result = session.settle(permit, result);
         if let Err(trouble) = &result {
             span.fail(trouble.label());
-            if matches!(trouble, Trouble::Lost { sent: false, .. }) {
+            if matches!(trouble, Trouble::Lost { .. }) {
                 self.core.search_detour(routes, store, issued.map(Arc::as_ref));
             }
         }

@@ -223,7 +223,9 @@ impl Session {
 
     /// True while calls should go to other replicas.
     pub fn is_avoided(&self) -> bool {
-        self.breaker.lock().is_open_now()
+        // The breaker has counted the failures of the direct link, which a detour avoids.
+        let is_open = self.breaker.lock().is_open_now();
+        is_open && !self.detours.is_in_use(self.store)
     }
 
     /// Tells the breaker how an attempt ended.

@@ -79,7 +79,7 @@ impl Detours {
         self.0.lock().get(&store).is_some_and(|link| link.via.is_some())
     }
 
-    /// Starts a search for a detour in the background, after a call could not connect to a store. `stores` has the IDs and
+    /// Starts a search for a detour in the background, after a call has lost its connection to a store, or got none. `stores` has the IDs and
     /// addresses of the stores that may forward calls.
     pub fn search<'a>(
         &self,
