@@ -107,8 +107,9 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
 /// What shards wait for that no plan can do.
 fn outside(view: &View<'_>, shards: &[&v1::Shard]) -> Vec<String> {
     let stores: BTreeSet<u64> = shards.iter().flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
-    let mut waits: Vec<String> = stores.into_iter().filter_map(|id| silence(view, id)).collect();
+    let mut waits: Vec<String> = stores.iter().filter_map(|id| silence(view, *id)).collect();
     let has_silent_store = !waits.is_empty();
+    waits.extend(stores.iter().flat_map(|id| repairs(view, *id)));
     waits.extend(shards.iter().filter_map(|shard| unfinished_transactions(view, shard.shard_id)));
     let is_unled = |s: &&v1::Shard| !s.replicas.is_empty() && view.serving_leader(s.shard_id).is_none();
     let has_forgotten = |s: &&v1::Shard| view.reports_of(s.shard_id).any(|(_, report)| report.has_forgotten);
@@ -195,6 +196,12 @@ fn silence(view: &View<'_>, store_id: u64) -> Option<String> {
     ))
 }
 
+/// What an administrator must repair at a running store.
+fn repairs(view: &View<'_>, store_id: u64) -> impl Iterator<Item = String> {
+    use super::health::impaired::{RUNBOOK, reasons};
+    reasons(view, store_id).map(move |reason| format!("a repair at store {store_id}: {reason}; {RUNBOOK}"))
+}
+
 fn replica_line(view: &View<'_>, shard_id: u64, replica: &v1::Replica) -> String {
     let (id, store_id) = (replica.replica_id, replica.store_id);
     let leader = view.leader(shard_id);
@@ -278,7 +285,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     };
     let waits = plan.waits.iter().filter(|w| w.store_id == id);
     let waits = waits.map(|w| format!("shard {}: {}", w.shard_id, w.reason));
-    ahead(&mut lines, plan, concerns, waits.chain(silence(view, id)).collect());
+    ahead(&mut lines, plan, concerns, waits.chain(silence(view, id)).chain(repairs(view, id)).collect());
     Ok(lines)
 }
 

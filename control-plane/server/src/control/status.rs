@@ -81,7 +81,7 @@ pub(super) fn answer(
     };
     status.notes.extend(view.part().filter(was_slow).take(NOTES_MAX).map(|store| {
         format!(
-            "store {} gets no leaders for a few minutes, because its disk was slow or stalled",
+            "store {} gets no leaders for up to five minutes, because its disk was slow or stalled",
             store.store_id
         )
     }));

@@ -51,6 +51,7 @@ struct Calls {
 struct Call {
     caller: Option<IpAddr>,
     store: u64,
+    address: String,
     began: Instant,
 }
 
@@ -68,9 +69,9 @@ impl Calls {
         let call = self.by_id.values().next().filter(|call| call.began.elapsed() >= REPORTED_AFTER)?;
         let caller = call.caller.map_or("a process".into(), |address| format!("a process at {address}"));
         let message = format!(
-            "forwarding requests to store {} for {caller}, whose own link to that store is broken; see \
+            "{caller} cannot reach store {} at {}, so this store is forwarding requests for it; see \
              docs/operate/runbooks/broken-link-or-hung-disk.md",
-            call.store
+            call.store, call.address
         );
         Some(Concern::problem("forwarded requests", message))
     }
@@ -96,7 +97,8 @@ impl Forwarder {
         let address = address
             .ok_or_else(|| Status::unavailable(format!("this store cannot reach store {store} either")))?;
         let caller = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
-        let registration = self.register(Call { caller, store, began: Instant::now() })?;
+        let registration =
+            self.register(Call { caller, store, address: address.clone(), began: Instant::now() })?;
         *request.uri_mut() = uri;
         rpc::forward(request, &address, self.host.credentials().tls, registration).await
     }

@@ -67,9 +67,13 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         pool.lease.map(|lease| format!("disruption lease {} of {} is active", lease.lease_id, lease.holder))
     };
     let left_out = || {
-        pool.place_of(id)
-            .is_none()
-            .then(|| format!("it {}", view.refuses(id).unwrap_or("has just come back")))
+        pool.place_of(id).is_none().then(|| {
+            format!(
+                "it {}",
+                view.refuses(id)
+                    .unwrap_or("has just come back, or has had trouble with its disk or its links")
+            )
+        })
     };
     lines.extend(
         view.why_replicas_stay()
