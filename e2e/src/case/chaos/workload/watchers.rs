@@ -31,7 +31,11 @@ const OWN_READERS: usize = 32;
 struct WatchedKey(&'static str);
 
 pub fn subjects(_: &Plan) -> Vec<Subject> {
-    KEYS.into_iter().map(|key| Subject::new(key, 2000, Timeline::new(WatchedKey(key)))).collect()
+    // During a switchover of an active link, the next primary takes a plain put before the previous one has arrived. It then
+    // never stores the older value, so its watchers cannot receive it.
+    let subject =
+        |key| Subject { runs_at_primary: false, ..Subject::new(key, 2000, Timeline::new(WatchedKey(key))) };
+    KEYS.into_iter().map(subject).collect()
 }
 
 impl Value for WatchedKey {
