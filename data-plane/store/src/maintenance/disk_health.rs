@@ -219,7 +219,7 @@ impl DiskHealth {
 mod tests {
     use super::*;
 
-    /// Each sample has two syncs of so many milliseconds, or none for 0.
+    /// Returns the state after one sample for each duration. A sample has two syncs of that duration, or none if it is 0.
     fn after(samples_ms: &[u64]) -> Syncs {
         let (mut syncs, mut counters) = (Syncs::default(), LogCounters::default());
         for ms in samples_ms {
