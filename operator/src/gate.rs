@@ -234,10 +234,14 @@ fn is_in_the_way(lease: &DisruptionLease, denial: &Denial) -> bool {
         let is_of_a_store = matches!(shard.reason.as_str(), "StoreDown" | "StoreSilent");
         let is_of_leases = matches!(shard.reason.as_str(), "UnderLease" | "TooFewVoters");
         // The cure may be a restart or a drain of the damaged store, which this lease would block.
-        let is_impaired = matches!(shard.reason.as_str(), "DiskStalled" | "LinkBroken");
         is_of_a_store && now_ms.saturating_sub(shard.since_ms) >= SILENT_MS_MAX
-            || (is_of_leases || is_impaired) && lease.phase() == Phase::Draining
+            || (is_of_leases || is_impaired(shard)) && lease.phase() == Phase::Draining
     })
+}
+
+/// Returns true if a shard waits for a stalled disk or a broken link.
+pub fn is_impaired(shard: &v1::BlockingShard) -> bool {
+    matches!(shard.reason.as_str(), "DiskStalled" | "LinkBroken")
 }
 
 /// No heartbeat prolongs it any more.

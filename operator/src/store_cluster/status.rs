@@ -339,9 +339,10 @@ fn ready(pass: &Pass<'_>, standing: &Standing<'_>, available: &Condition) -> Con
         return Condition::new("Ready", false, reason, message);
     }
     let (serving, all) = (standing.serving, pass.observed.counted().count());
-    let message = match serving == all {
-        true => format!("{all} stores are serving"),
-        false => {
+    let message = match (serving == all, impairment(pass)) {
+        (true, _) => format!("{all} stores are serving"),
+        (false, Some(shard)) => format!("{serving} of {all} stores are serving; {}", shard.message),
+        (false, None) => {
             format!("{serving} of {all} stores are serving; the others are stopped for planned maintenance")
         }
     };
@@ -352,11 +353,20 @@ fn ready(pass: &Pass<'_>, standing: &Standing<'_>, available: &Condition) -> Con
     Condition::new("Ready", true, "Reconciled", message)
 }
 
+/// Returns a shard that waits for a stalled disk or a broken link, which no maintenance explains.
+fn impairment<'a>(pass: &'a Pass<'_>) -> Option<&'a v1::BlockingShard> {
+    let denials = pass.effects.iter().flat_map(|effect| &effect.denials);
+    denials.flat_map(|(_, denial)| &denial.blocking).find(|shard| crate::gate::is_impaired(shard))
+}
+
 fn degraded(pass: &Pass<'_>, standing: &Standing<'_>) -> Condition {
     if let Some(store) = standing.fallen.first() {
         let message =
             format!("{} of the stores are not serving, including {}", standing.fallen.len(), store.name);
         return Condition::new("Degraded", true, "StoreDown", message);
+    }
+    if let Some(shard) = impairment(pass) {
+        return Condition::new("Degraded", true, shard.reason.as_str(), shard.message.clone());
     }
     if pass.answers.is_none() {
         return Condition::new("Degraded", Status::Unknown, "ControlPlaneUnreachable", unreachable(pass));

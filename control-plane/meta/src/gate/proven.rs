@@ -3,6 +3,7 @@
 use super::{BLOCKING_MAX, Blocking, Decision, Denial, Gate, Observations, Question, Reason, Settings};
 use crate::State;
 use crate::concerned::shards_on;
+use crate::impairment::StoreConditions;
 use crate::plan::Now;
 use crate::state::shard_of;
 use undb_proto::v1::{self, DisruptionPhase, Role};
@@ -37,7 +38,9 @@ pub fn proven_up(
     for record in shards_on(state, &question.stores).into_values() {
         let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
         let mut here = voters.filter(|r| question.stores.contains(&r.store_id));
-        let back = here.try_for_each(|r| gate.check_back(record, r, after_ms));
+        let back = here.try_for_each(|r| {
+            gate.check_back(record, r, after_ms).map_err(|cause| gate.explain_lag(record, r.store_id, cause))
+        });
         blocking.extend(back.err().map(|cause| gate.describe(record, cause)));
     }
     if blocking.is_empty() {
@@ -66,6 +69,17 @@ pub fn some_proven_up(
 }
 
 impl Gate<'_> {
+    /// Names the disk or the link that keeps a replica from catching up, because waiting does not cure those.
+    fn explain_lag(&self, record: &v1::ShardRecord, store_id: u64, cause: super::Cause) -> super::Cause {
+        let leader = self.leader(record).ok().and_then(|led| led.report.store_id());
+        match (cause, self.seen.impairment(store_id, leader, false)) {
+            ((Reason::ReplicaLagging(_), since_ms), Some(impairment)) => {
+                (Reason::Impaired(impairment), since_ms)
+            }
+            _ => cause,
+        }
+    }
+
     fn check_back(
         &self,
         record: &v1::ShardRecord,

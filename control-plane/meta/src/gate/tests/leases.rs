@@ -208,6 +208,12 @@ fn a_store_is_proven_up_only_by_words_from_after_its_return() {
     assert!(!proven(&seen([102_100, 103_000], 5000, 103_000, false)));
     assert!(!proven(&seen([102_100, 103_000], 3000, 103_000, true)), "it lags");
     assert!(!proven(&Observations::new(50_000)));
+    let mut cut_off = seen([102_100, 103_000], 3000, 103_000, true);
+    cut_off.note_store(2, StoreSeen { unreachable: [1].into(), ..store_seen(103_000, true) });
+    let Decision::Denied(denial) = proven_up(&state, &cut_off, &settings(), now, &lease) else {
+        panic!("a store that is cut off counts as having returned")
+    };
+    assert_eq!(denial.blocking[0].reason.to_string(), "store 2 cannot reach store 1");
     let restarted = Now { monotonic_ms: 1_500, wall_ms: 990_000 };
     let seen = seen([200, 1_200], 5000, 1_200, true);
     let proof = proven_up(&state, &seen, &settings(), restarted, &lease);
