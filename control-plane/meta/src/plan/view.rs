@@ -329,11 +329,15 @@ impl<'a> View<'a> {
 
     /// Voters whose stores are heard of, and that can vote and acknowledge writes.
     pub fn live_voters(&self, record: &v1::ShardRecord) -> usize {
-        let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
-        let can_vote = |r: &v1::ReplicaReport| r.fault.is_empty() && !r.has_forgotten && !r.has_diverged;
         let leader = self.leader(shard_of(record).shard_id);
-        let running = voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(can_vote));
-        running.filter(|r| self.impairment_of(r, leader).is_none()).count()
+        self.running_voters(record).filter(|r| self.impairment_of(r, leader).is_none()).count()
+    }
+
+    /// Returns the voters that run and have their data. They count unless they are impaired.
+    pub fn running_voters<'r>(&self, record: &'r v1::ShardRecord) -> impl Iterator<Item = &'r v1::Replica> {
+        let can_vote = |r: &v1::ReplicaReport| r.fault.is_empty() && !r.has_forgotten && !r.has_diverged;
+        let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
+        voters.filter(move |r| self.report(r.store_id, r.replica_id).is_some_and(can_vote))
     }
 }
 

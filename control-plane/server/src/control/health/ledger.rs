@@ -6,7 +6,7 @@
 //! event is never dropped for other events.
 
 use super::problem::Cause;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::State;
 use undb_proto::v1::{self, ClusterEventKind as Kind};
 
@@ -70,8 +70,12 @@ impl Ledger {
         let current: BTreeMap<&String, &v1::HealthProblem> =
             problems.iter().map(|p| (&p.subject, p)).collect();
         let mut events = Vec::new();
-        for (subject, text) in self.open_problems.iter().filter(|(subject, _)| !current.contains_key(subject))
-        {
+        // A store whose disk hangs and which then falls silent has not recovered.
+        let troubled: BTreeSet<&str> = current.keys().filter_map(|subject| store_in(subject)).collect();
+        let has_ended = |subject: &String| {
+            !current.contains_key(subject) && store_in(subject).is_none_or(|id| !troubled.contains(id))
+        };
+        for (subject, text) in self.open_problems.iter().filter(|(subject, _)| has_ended(subject)) {
             events.push(event(Kind::ProblemEnded, subject, text));
         }
         for (subject, problem) in current {
@@ -83,6 +87,11 @@ impl Ledger {
         }
         events
     }
+}
+
+/// Returns the ID of the store that the subject of a problem ends with.
+fn store_in(subject: &str) -> Option<&str> {
+    subject.rsplit_once("store ").map(|(_, id)| id)
 }
 
 pub(super) fn event(kind: Kind, subject: &str, text: &str) -> v1::AuditEntry {
@@ -160,5 +169,8 @@ mod tests {
         assert!(observe(&[Cause::Starting.problem("store 2", "no heartbeat yet")]).is_empty());
         assert_eq!(observe(&[]), ["Resolved: down for 5 s"]);
         assert!(observe(&[]).is_empty());
+        assert_eq!(observe(&[Cause::Store.problem("disk of store 2", "it hangs")]), ["Problem: it hangs"]);
+        assert_eq!(observe(&[Cause::Store.problem("store 2", "down")]), ["Problem: down"]);
+        assert_eq!(observe(&[]), ["Resolved: it hangs", "Resolved: down"]);
     }
 }

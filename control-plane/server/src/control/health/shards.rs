@@ -71,15 +71,8 @@ impl Damage {
             }
             lacks_leader |= is_unavailable && !is_explained;
             let leader = view.leader(shard.shard_id);
-            let works = |replica: &&v1::Replica| {
-                let report = view.report(replica.store_id, replica.replica_id);
-                replica.role() == v1::Role::Voter
-                    && report.is_some_and(|report| {
-                        report.fault.is_empty() && !report.has_forgotten && !report.has_diverged
-                    })
-            };
             for impairment in
-                shard.replicas.iter().filter(works).filter_map(|replica| view.impairment_of(replica, leader))
+                view.running_voters(record).filter_map(|replica| view.impairment_of(replica, leader))
             {
                 if let Impairment::NotAcknowledging(id) = impairment {
                     *lagging_stores.entry(id).or_default() |= is_unavailable;
