@@ -91,6 +91,7 @@ pub async fn inject(world: &World, fault: &Fault, has_begun: &Notify) -> Result 
         FaultKind::BrokenLink
         | FaultKind::OneWayLink
         | FaultKind::ClientLink
+        | FaultKind::MetaLink
         | FaultKind::SlowLink
         | FaultKind::HungSyncs
         | FaultKind::SlowSyncs

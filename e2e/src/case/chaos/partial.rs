@@ -51,6 +51,7 @@ pub async fn inject(world: &World, fault: &Fault, rng: &mut StdRng) -> Result {
     match fault.kind {
         FaultKind::BrokenLink | FaultKind::OneWayLink => trial.break_link(rng).await,
         FaultKind::ClientLink => trial.break_client_link(rng).await,
+        FaultKind::MetaLink => trial.break_meta_link(rng).await,
         FaultKind::SlowLink => trial.slow_down_links().await,
         FaultKind::HungSyncs => trial.delay_syncs(Syncs::Hung, "DiskStalled").await,
         FaultKind::SlowSyncs => trial.delay_syncs(Syncs::Slow(SLOW_SYNC), "DiskSlow").await,
@@ -112,6 +113,37 @@ impl Trial<'_> {
         // The proxies of another site than the primary may have no calls to make.
         let is_used = words.is_empty() || self.fault.site == self.world.primary.get();
         self.check(is_used.then_some(words)).await?;
+        self.site.network.heal();
+        Ok(())
+    }
+
+    /// Breaks the link from one process to the leader of the metadata. The other members remain reachable.
+    async fn break_meta_link(&self, rng: &mut StdRng) -> Result {
+        let leader = eventually("the leader of the metadata", async || {
+            let status = self.site.admin.status().await.map_err(|error| error.to_string())?;
+            status
+                .meta
+                .map(|meta| meta.leader_member_id)
+                .filter(|id| *id != 0)
+                .ok_or("there is none".to_owned())
+        });
+        let leader = leader.await?;
+        let (called, follower) = (format!("meta-{leader}"), format!("meta-{}", leader % 3 + 1));
+        let caller = *["control", "router", "access", &follower].choose(rng).unwrap_or(&"control");
+        self.world.journal.note(format_args!("  {caller} cannot reach {called}"));
+        self.damage_link(caller, &called, LinkFault::Broken).await;
+        if caller == follower {
+            self.damage_link(&called, caller, LinkFault::Broken).await;
+        }
+        let names_member = |line: &str| line.contains("metadata member");
+        self.check_naming(if caller == follower { Some(&names_member) } else { None }).await?;
+        // This needs the access service, a router and cluster control, which running clients can do without.
+        let connect = async || {
+            let client = undb_sdk::Client::connect(self.site.options.clone()).await?;
+            client.table(DATA).await?.at_this_site().get("absent").await?;
+            self.site.admin.status().await.map(drop)
+        };
+        self.in_time("a new client", connect).await?;
         self.site.network.heal();
         Ok(())
     }
@@ -195,6 +227,13 @@ impl Trial<'_> {
 
     /// Checks both rules. `cause` is a part of the problem that must name the leader's store.
     async fn check(&self, cause: Option<&str>) -> Result {
+        let is_named =
+            |line: &str| line.contains(cause.unwrap_or_default()) && names_store(line, self.leader.id);
+        self.check_naming(if cause.is_some() { Some(&is_named) } else { None }).await
+    }
+
+    /// Checks both rules. `is_named` recognizes the problem that the status must have.
+    async fn check_naming(&self, is_named: Option<&dyn Fn(&str) -> bool>) -> Result {
         let (began, kind) = (Instant::now(), name(&self.fault.kind));
         let timed = async |what: &str, result: Result| {
             result.map(|()| self.world.journal.note(format_args!("  {what} after {:.1?}", began.elapsed())))
@@ -202,8 +241,8 @@ impl Trial<'_> {
         let rules = async {
             let served = async { timed("served", self.await_service().await).await };
             let named = async {
-                let Some(words) = cause else { return Ok(()) };
-                timed("named", self.await_problem(words).await).await
+                let Some(is_named) = is_named else { return Ok(()) };
+                timed("named", self.await_problem(is_named).await).await
             };
             tokio::try_join!(served, named)?;
             // The first calls may have succeeded before the fault had any effect.
@@ -212,12 +251,11 @@ impl Trial<'_> {
         self.world.journal.fault(&kind, rules).await
     }
 
-    async fn await_problem(&self, words: &str) -> Result {
-        let what = format!("the status to name store {} during {}", self.leader.id, self.fault);
+    async fn await_problem(&self, is_named: &dyn Fn(&str) -> bool) -> Result {
+        let what = format!("the status to name the cause during {}", self.fault);
         ask_until(&what, NAMED_WITHIN, POLL, async || {
             let status = self.site.admin.status().await.map_err(|error| error.to_string())?;
-            let is_named = |line: &String| line.contains(words) && names_store(line, self.leader.id);
-            let is_true = !status.healthy && status.problems.iter().any(is_named);
+            let is_true = !status.healthy && status.problems.iter().any(|line| is_named(line));
             if is_true { Ok(()) } else { Err(format!("the problems are {:?}", status.problems)) }
         })
         .await

@@ -35,10 +35,11 @@ const SEEDS_PER_OCCASION: u64 = 4;
 const ROUNDS_PER_OCCASION: usize = 4;
 
 /// The occasional faults that are checked while they last. They occur at the site with three replicas.
-const PARTIAL_FAULTS: [FaultKind; 9] = [
+const PARTIAL_FAULTS: [FaultKind; 10] = [
     FaultKind::BrokenLink,
     FaultKind::OneWayLink,
     FaultKind::ClientLink,
+    FaultKind::MetaLink,
     FaultKind::SlowLink,
     FaultKind::HungSyncs,
     FaultKind::SlowSyncs,
@@ -113,6 +114,8 @@ pub enum FaultKind {
     OneWayLink,
     /// The proxies cannot reach one store, or one store cannot reach cluster control.
     ClientLink,
+    /// Cluster control, a router, an access process or another member cannot reach one metadata member.
+    MetaLink,
     /// The links between the stores have a delay and a low bandwidth, and carry one large value.
     SlowLink,
     /// The syncs of one store never return.
@@ -338,9 +341,10 @@ impl Plan {
         self.occasional_site(&name(&Operation::TableMove))
     }
 
-    /// Returns the number of a site's metadata members. An old disk must not have the only copy of the metadata.
+    /// Returns the number of a site's metadata members. A fault of one member must leave a majority.
     pub fn members(&self, site: usize) -> u64 {
-        if self.disaster_site(FaultKind::OldMetaDisk) == Some(site) { 3 } else { self.sites[site].members }
+        let needs_three = self.has_any_at(site, &[FaultKind::OldMetaDisk, FaultKind::MetaLink]);
+        if needs_three { 3 } else { self.sites[site].members }
     }
 
     pub fn has_small_catch_up(&self) -> bool {

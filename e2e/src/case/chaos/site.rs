@@ -3,8 +3,8 @@
 use super::fast_path::FastPathModes;
 use super::journal::Journal;
 use super::plan::FaultKind::{
-    BrokenLink, ClientLink, ClockJump, FailingSyncs, FullDisks, HungSyncs, OneFullDisk, OneWayLink, PowerCut,
-    SiteClockJump, SlowLink, SlowSyncs,
+    BrokenLink, ClientLink, ClockJump, FailingSyncs, FullDisks, HungSyncs, MetaLink, OneFullDisk, OneWayLink,
+    PowerCut, SiteClockJump, SlowLink, SlowSyncs,
 };
 use super::plan::{FaultKind, Plan, SITE_NAMES};
 use super::tls::{TOKENS, Tls};
@@ -94,7 +94,7 @@ impl Site {
         let has = |kinds: &[FaultKind]| plan.has_any_at(number, kinds);
         let needs_machines = has(&[ClockJump, SiteClockJump, HungSyncs, SlowSyncs, FailingSyncs]);
         let needs_relays = plan.fault_kinds.contains(&FaultKind::Partition)
-            || has(&[BrokenLink, OneWayLink, ClientLink, SlowLink]);
+            || has(&[BrokenLink, OneWayLink, ClientLink, MetaLink, SlowLink]);
         let machines = needs_machines.then(Machines::build).transpose()?;
         let disks = if has(&[FullDisks, OneFullDisk, PowerCut]) {
             mount_disks(name, own.stores, safe_dir)?
