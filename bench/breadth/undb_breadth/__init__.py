@@ -1,0 +1,1 @@
+"""The wide benchmark, which compares many of UNDB's operations with a peer."""
