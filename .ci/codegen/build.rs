@@ -6,7 +6,7 @@
 use prost::Message;
 use std::path::Path;
 
-const INTERNAL_FILES: [&str; 21] = [
+const INTERNAL_FILES: [&str; 22] = [
     "common",
     "kv",
     "export",
@@ -15,6 +15,7 @@ const INTERNAL_FILES: [&str; 21] = [
     "store",
     "migration",
     "recovery",
+    "conversion",
     "intercept",
     "groups",
     "meta",

@@ -683,6 +683,13 @@ pub struct ScanRequest {
     pub check_filter: ::core::option::Option<KeyPrefixes>,
     #[prost(uint32, tag = "90")]
     pub staleness_ms: u32,
+    /// The page has only the top records of Redis values whose names match this pattern of KEYS. The limits apply before the
+    /// pattern does. A store of version 0.1.2 ignores it, and so does any store if it has more than 63 bytes.
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    pub name_pattern: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Asks for `names` instead of records. It needs the consistency PINNED, and the range of the whole shard.
+    #[prost(bool, tag = "12")]
+    pub counts_names: bool,
 }
 /// The encoded keys that have one of the prefixes after their first `offset` bytes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -703,6 +710,9 @@ pub struct ScanResponse {
     /// It covers the keys that this page has passed.
     #[prost(message, optional, tag = "3")]
     pub check: ::core::option::Option<Check>,
+    /// The number of the shard's Redis keys, if it was wanted. In a large shard it includes those that have just expired.
+    #[prost(uint64, optional, tag = "4")]
+    pub names: ::core::option::Option<u64>,
 }
 /// Asks a shard's leader which positions its change stream has (changes.proto).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5941,6 +5951,471 @@ pub mod inventory_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// In which forms a table's records are stored. A table without one has, and gets, only the forms of level 5 and below.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableFormat {
+    /// Writers use the forms of this level.
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+    /// A sweep has left no record in a form below this level.
+    #[prost(uint32, tag = "2")]
+    pub converted_level: u32,
+    /// The sweep may run from then on. 0: it waits for the table's link.
+    #[prost(uint64, tag = "3")]
+    pub sweep_from_ms: u64,
+    #[prost(message, optional, tag = "4")]
+    pub progress: ::core::option::Option<SweepProgress>,
+    /// Until then, only the process in `progress` sweeps.
+    #[prost(uint64, tag = "5")]
+    pub claimed_until_ms: u64,
+    /// Why the last sweep has left a record unconverted.
+    #[prost(string, tag = "6")]
+    pub last_problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SweepProgress {
+    /// A random ID of the process that sweeps.
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    /// The encoded key at which the sweep continues.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub position: ::prost::bytes::Bytes,
+    /// Records.
+    #[prost(uint64, tag = "3")]
+    pub examined: u64,
+    /// Values.
+    #[prost(uint64, tag = "4")]
+    pub converted: u64,
+    /// The first reason for which a value was left unconverted.
+    #[prost(string, tag = "5")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// The request of Conversions.Step, and the metadata command. Level 6.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConversionStep {
+    #[prost(uint64, tag = "1")]
+    pub table_id: u64,
+    #[prost(oneof = "conversion_step::Step", tags = "2, 3, 4, 5, 6, 7")]
+    pub step: ::core::option::Option<conversion_step::Step>,
+}
+/// Nested message and enum types in `ConversionStep`.
+pub mod conversion_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        /// Writers may use the new forms.
+        #[prost(message, tag = "2")]
+        Begin(super::Empty),
+        /// No write from before the beginning is still on its way between sites.
+        #[prost(message, tag = "3")]
+        AllowSweep(super::Empty),
+        /// Records in older forms have been loaded.
+        #[prost(message, tag = "4")]
+        Restart(super::Empty),
+        /// This process takes over the sweep, unless another one has it.
+        #[prost(fixed64, tag = "5")]
+        Claim(u64),
+        /// Saves the progress, and renews the claim.
+        #[prost(message, tag = "6")]
+        Advance(super::SweepProgress),
+        #[prost(message, tag = "7")]
+        Finish(super::SweepProgress),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimConversionRequest {
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConversionResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// Empty if there is nothing to claim.
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub table_id: u64,
+    #[prost(message, optional, tag = "4")]
+    pub format: ::core::option::Option<TableFormat>,
+}
+/// Generated client implementations.
+pub mod conversions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served at the access addresses, to clients with a cluster token (docs/internals/conversions.md).
+    #[derive(Debug, Clone)]
+    pub struct ConversionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ConversionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ConversionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConversionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConversionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Records a step. A user may only restart the conversion of a table on which it has rights.
+        pub async fn step(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConversionStep>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConversionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/undb.v1.Conversions/Step");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("undb.v1.Conversions", "Step"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Assigns a table that has records in older forms to the calling process.
+        pub async fn claim(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClaimConversionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConversionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.v1.Conversions/Claim",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("undb.v1.Conversions", "Claim"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod conversions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConversionsServer.
+    #[async_trait]
+    pub trait Conversions: std::marker::Send + std::marker::Sync + 'static {
+        /// Records a step. A user may only restart the conversion of a table on which it has rights.
+        async fn step(
+            &self,
+            request: tonic::Request<super::ConversionStep>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConversionResponse>,
+            tonic::Status,
+        >;
+        /// Assigns a table that has records in older forms to the calling process.
+        async fn claim(
+            &self,
+            request: tonic::Request<super::ClaimConversionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConversionResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Served at the access addresses, to clients with a cluster token (docs/internals/conversions.md).
+    #[derive(Debug)]
+    pub struct ConversionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConversionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConversionsServer<T>
+    where
+        T: Conversions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/undb.v1.Conversions/Step" => {
+                    #[allow(non_camel_case_types)]
+                    struct StepSvc<T: Conversions>(pub Arc<T>);
+                    impl<
+                        T: Conversions,
+                    > tonic::server::UnaryService<super::ConversionStep> for StepSvc<T> {
+                        type Response = super::ConversionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConversionStep>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Conversions>::step(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StepSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.v1.Conversions/Claim" => {
+                    #[allow(non_camel_case_types)]
+                    struct ClaimSvc<T: Conversions>(pub Arc<T>);
+                    impl<
+                        T: Conversions,
+                    > tonic::server::UnaryService<super::ClaimConversionRequest>
+                    for ClaimSvc<T> {
+                        type Response = super::ConversionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClaimConversionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Conversions>::claim(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ClaimSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConversionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "undb.v1.Conversions";
+    impl<T> tonic::server::NamedService for ConversionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// The one record of metadata that says what is held back, and who has decided what.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Interception {
@@ -7628,6 +8103,9 @@ pub struct SiteState {
     /// A site with unencrypted stores may join.
     #[prost(bool, tag = "12")]
     pub allows_unencrypted: bool,
+    /// As in LinkedTable. Version 0.1.2 sends 0.
+    #[prost(uint32, tag = "13")]
+    pub cluster_level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GreetRequest {
@@ -8054,6 +8532,15 @@ pub struct LinkedTable {
     /// Whether its stores encrypt their files. Absent until one of them has reported.
     #[prost(bool, optional, tag = "6")]
     pub is_encrypted: ::core::option::Option<bool>,
+    /// Of this site.
+    #[prost(uint32, tag = "7")]
+    pub cluster_level: u32,
+    /// As in TableRoute.
+    #[prost(uint32, tag = "8")]
+    pub format_level: u32,
+    /// Its conversion waits for the step `allow_sweep`.
+    #[prost(bool, tag = "9")]
+    pub awaits_sweep: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -8795,6 +9282,11 @@ pub struct TableRoute {
     /// The table does not split automatically, because of a hold or its spec.
     #[prost(bool, tag = "13")]
     pub splits_blocked: bool,
+    /// These two are `level` and `converted_level` of the table's TableFormat.
+    #[prost(uint32, tag = "14")]
+    pub format_level: u32,
+    #[prost(uint32, tag = "15")]
+    pub converted_level: u32,
 }
 /// A user comes in with its ticket for the table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9900,6 +10392,9 @@ pub struct TableRecord {
     /// Orders the routes of tables that have had the same name. It is allocated like an ID, and 0 stands for `table_id`. Level 6.
     #[prost(uint64, tag = "90")]
     pub route_number: u64,
+    /// Level 6.
+    #[prost(message, optional, tag = "91")]
+    pub format: ::core::option::Option<TableFormat>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
@@ -10161,7 +10656,7 @@ pub struct MetaCommand {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "meta_command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 59, 100, 101, 32, 33, 34, 45, 70"
+        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 59, 100, 101, 32, 33, 34, 45, 70, 71"
     )]
     pub op: ::core::option::Option<meta_command::Op>,
 }
@@ -10253,6 +10748,8 @@ pub mod meta_command {
         RecordLogMarks(super::RecordLogMarks),
         #[prost(message, tag = "70")]
         ResetVersions(super::ResetVersions),
+        #[prost(message, tag = "71")]
+        StepConversion(super::ConversionStep),
     }
 }
 /// Records how far the logs of stores have been written. A mark never moves back.

@@ -10,3 +10,6 @@ pub const LEVEL: u32 = 6;
 
 /// The lowest cluster level at which this build serves clients. It raises a cluster of a lower level after a full stop.
 pub const MIN_SERVING_LEVEL: u32 = 5;
+
+/// The latest level that has changed the form of a table's records. Tables of a lower format level are converted to it.
+pub const FORMAT_LEVEL: u32 = 6;

@@ -25,7 +25,7 @@ pub use key::{
     is_encoded_key, key_prefix, prefix_end, shortest_separator, split_point,
 };
 pub use key_prefixes::KeyPrefixes;
-pub use level::{LEVEL, MIN_SERVING_LEVEL};
+pub use level::{FORMAT_LEVEL, LEVEL, MIN_SERVING_LEVEL};
 pub use limit::{
     BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, LARGE_BATCH_LEN_MAX, MERGE_BYTES_MAX,
     RECENT_CHANGES_SHARDS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX,

@@ -1,13 +1,16 @@
 //! The record kinds in which proxies store Redis data types, for the tools that show or copy records.
 //!
-//! A key's *top record* has the kind of its type. The top record of a large list, set, sorted set, stream or paged string
-//! refers to immutable *pages* under the same hash key. A tombstone keeps the kind of its record.
+//! A key's *top record* has the kind of its type. The top record of a large collection or of a paged string refers to immutable
+//! *pages* under the same hash key. A tombstone keeps the kind of its record.
+//!
+//! Below format level 6, a hash is a *header* and one record for each field. The header has the same kind as the top record of a
+//! tree, because programs know a hash by that kind, and the first byte of the value tells them apart.
 
 use crate::{Partitioning, hash_key_start};
 
 /// The top record of a hash.
 pub const HASH: u32 = 1;
-/// A field of a hash.
+/// A field of a hash that has a header.
 pub const FIELD: u32 = 2;
 /// The top record of a list.
 pub const LIST: u32 = 3;
@@ -50,7 +53,26 @@ pub fn type_name(kind: u32) -> Option<&'static str> {
 
 /// Returns true for the top record of a type that can have pages.
 pub fn has_pages(kind: u32) -> bool {
-    matches!(kind, LIST | SET | SORTED_SET | STREAM | PAGED_STRING)
+    type_name(kind).is_some()
+}
+
+/// The first byte of a top record with one root for each of its trees. No hash has it.
+pub const TREE_VERSION: u8 = 1;
+/// The first byte of the top record of a hash that is a tree, or of any collection with runs. It needs format level 6.
+pub const RUNS_VERSION: u8 = 3;
+
+/// Returns true for the header of a hash whose fields are separate records, given with its value.
+pub fn is_hash_header(kind: u32, value: &[u8]) -> bool {
+    kind == HASH && matches!((value.first(), value.len()), (Some(1), 17) | (Some(2), HASH_HEADER_BYTES_MAX))
+}
+
+/// Returns true if a top record, given with its value, has the roots of trees in a form that this build reads.
+pub fn has_roots(kind: u32, value: &[u8]) -> bool {
+    match value.first() {
+        Some(&TREE_VERSION) => has_pages(kind) && kind != HASH,
+        Some(&RUNS_VERSION) => matches!(kind, HASH | SET | SORTED_SET),
+        _ => false,
+    }
 }
 
 /// Returns true for the top record of a hash, list, set, sorted set or stream, whose value only a Redis client can read.
@@ -73,8 +95,8 @@ pub const GENERATION: std::ops::Range<usize> = 1..9;
 
 /// Returns what follows the key of a top record in the keys of its fields or pages, or `None` for a value of one record.
 pub fn parts_prefix(kind: u32, value: &[u8]) -> Option<Vec<u8>> {
-    let (marker, versions) = if kind == HASH { (1, 1..=2) } else { has_pages(kind).then_some((3, 1..=1))? };
-    Some([&[marker], value.get(GENERATION).filter(|_| versions.contains(&value[0]))?].concat())
+    let marker = if is_hash_header(kind, value) { 1 } else { has_roots(kind, value).then_some(3)? };
+    Some([&[marker], value.get(GENERATION)?].concat())
 }
 
 /// Returns the sort key of a hash's top record, given that of one of its fields.
@@ -124,20 +146,19 @@ pub fn is_part(partitioning: Partitioning, key: &[u8], kind: u32) -> bool {
     is_hidden(partitioning, key, kind) || owner(partitioning, key, kind).is_some()
 }
 
-/// The length of the longest top record of a hash.
-pub const HASH_TOP_BYTES_MAX: usize = 18;
+/// Returns true for a record that Redis clients see as a key, unless it has expired.
+pub fn is_name(partitioning: Partitioning, key: &[u8]) -> bool {
+    top_key(partitioning, key).is_some_and(|top| top.len() == key.len())
+}
+
+/// The length of the longest header of a hash. The top record of a tree is longer.
+pub const HASH_HEADER_BYTES_MAX: usize = 18;
 
 /// Returns true for the top record of a collection that was read with its value.
 pub fn is_collection_top(kind: u32, value: &[u8]) -> bool {
-    match kind {
-        HASH => matches!((value.first(), value.len()), (Some(1), 17) | (Some(2), HASH_TOP_BYTES_MAX)),
-        // The generation is followed by a length of at most 48 bits, and by a flag.
-        _ => {
-            is_collection(kind)
-                && matches!(value.get(GENERATION.end..18), Some([0, 0, .., 0 | 1]))
-                && value[0] == 1
-        }
-    }
+    // The generation is followed by a length of at most 48 bits, and by a flag.
+    let is_tree = has_roots(kind, value) && matches!(value.get(GENERATION.end..18), Some([0, 0, .., 0 | 1]));
+    is_collection(kind) && (is_tree || is_hash_header(kind, value))
 }
 
 /// Where the header of a string begins in its top record.
@@ -160,5 +181,5 @@ pub fn paged_string_len(kind: u32, value: &[u8]) -> Option<u64> {
 /// Returns true for the top record of a value that has, or has had, pages.
 pub fn refers_to_pages(kind: u32, value: &[u8]) -> bool {
     // The generation is followed by a length of at most 48 bits, and by a flag that the value's first page sets.
-    has_pages(kind) && matches!(value.get(GENERATION.end..18), Some([0, 0, .., 1])) && value[0] == 1
+    has_roots(kind, value) && matches!(value.get(GENERATION.end..18), Some([0, 0, .., 1]))
 }

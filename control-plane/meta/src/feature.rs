@@ -46,6 +46,8 @@ pub(crate) enum Feature {
     LinkRecoveries,
     /// Metadata allocates a route number whenever a table takes a name. An older member would not record the number.
     RouteNumbers,
+    /// Tables have a format level, and are converted to the forms of level 6.
+    Conversions,
 }
 
 impl Feature {
@@ -65,7 +67,7 @@ impl Feature {
             | Self::PurgeFence
             | Self::TenantQuotas
             | Self::LinkRecoveries => 5,
-            Self::RouteNumbers => 6,
+            Self::RouteNumbers | Self::Conversions => 6,
         }
     }
 }

@@ -35,6 +35,7 @@ mod check;
 pub mod clock;
 pub mod cold;
 mod concerned;
+pub mod conversion;
 pub mod destruction;
 mod error;
 mod feature;

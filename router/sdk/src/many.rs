@@ -40,8 +40,25 @@ impl Table {
             let gets = keys.into_iter().map(|key| self.get_one(key, ValueWanted::Yes));
             return futures::future::join_all(gets).await;
         };
-        let mut results = self.read("get").get_each(&encoded).await;
-        for (key, result) in encoded.iter().zip(&mut results) {
+        self.get_each_encoded(&encoded).await
+    }
+
+    /// Like [`Table::get_each`], but all results are of one moment. A key fails with `SNAPSHOT_EXPIRED` if it may have changed
+    /// since then, and all keys do if the table cannot tell.
+    #[doc(hidden)] // For proxies.
+    pub async fn get_each_unchanged(&self, keys: Vec<Key>) -> Vec<Result<Option<Record>>> {
+        let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
+        let encoded = self.encode_for_batches(&keys);
+        if let Some((marked, encoded)) = encoded.and_then(|keys| Some((self.marked_for(&keys)?, keys))) {
+            return marked.get_each_encoded(&encoded).await;
+        }
+        let message = "these keys cannot be read with marks".into();
+        vec![Err(Error::Rejected { code: crate::ErrorCode::SnapshotExpired, message }); keys.len()]
+    }
+
+    async fn get_each_encoded(&self, keys: &[Bytes]) -> Vec<Result<Option<Record>>> {
+        let mut results = self.read("get").get_each(keys).await;
+        for (key, result) in keys.iter().zip(&mut results) {
             if let Ok(record) = result
                 && let Err(error) = self.refuse_redis_value(key, record.as_ref())
             {
@@ -49,6 +66,31 @@ impl Table {
             }
         }
         results
+    }
+
+    /// Reads keys of any shards at one moment, with one request for each shard. Returns `None` if one of them may have changed just
+    /// before, or if the values of a shard exceed one response.
+    pub(crate) async fn read_unchanged(
+        &self,
+        keys: &[Key],
+        wanted: ValueWanted,
+    ) -> Result<Option<Vec<Option<Record>>>> {
+        let Some(encoded) = self.encode_for_batches(keys) else { return Ok(None) };
+        let Some(marked) = self.marked_for(&encoded) else { return Ok(None) };
+        match marked.read_encoded(&encoded, wanted, BATCH_LEN_MAX).await {
+            Ok((records, _)) if matches!(wanted, ValueWanted::Yes) => {
+                self.refuse_redis_values(&encoded, &records).map(|()| Some(records))
+            }
+            Ok((records, _)) => Ok(Some(records)),
+            Err(error) => {
+                use crate::ErrorCode::{NotPrimary, SnapshotExpired, TooLarge};
+                if matches!(error.code(), SnapshotExpired | TooLarge | NotPrimary) {
+                    Ok(None)
+                } else {
+                    Err(error)
+                }
+            }
+        }
     }
 
     /// Returns the encoded keys if there are several, all are valid, and none needs a gateway or must wait for another site.

@@ -88,6 +88,7 @@ pub struct ScanOptions {
     pub(crate) limit: usize,
     resume: Option<Bytes>,
     check_filter: Option<KeyPrefixes>,
+    name_pattern: Option<Bytes>,
 }
 
 impl ScanOptions {
@@ -102,6 +103,7 @@ impl ScanOptions {
             limit: usize::MAX,
             resume: None,
             check_filter: None,
+            name_pattern: None,
         }
     }
 
@@ -109,6 +111,12 @@ impl ScanOptions {
     #[doc(hidden)] // For proxies.
     pub fn check_only(self, check_filter: Option<KeyPrefixes>) -> Self {
         Self { check_filter, ..self }
+    }
+
+    /// Lets the stores of a direct scan leave out all but the Redis keys that match a pattern. The caller must still filter.
+    #[doc(hidden)] // For proxies.
+    pub fn names_like(self, name_pattern: Option<Bytes>) -> Self {
+        Self { name_pattern, ..self }
     }
 
     /// Over everything.
@@ -392,6 +400,7 @@ impl Scan {
                 keys_only: options.keys_only,
                 wants_check,
                 check_filter: options.check_filter.as_ref().map(Into::into),
+                name_pattern: options.name_pattern.clone(),
                 ..Default::default()
             }))
         };

@@ -49,6 +49,11 @@ impl State {
             link.joined_ms = 0;
         }
         table.link.iter_mut().for_each(|link| self.omit_unsupported_recoveries(link));
+        let stage = |table: &v1::TableRecord| table.link.as_ref().map(LinkRecord::stage);
+        if stage(&table) == Some(LinkStage::Sealing) && stage(&known) != stage(&table) {
+            // The table is empty, and is filled from a site that may be at a lower level.
+            table.format = None;
+        }
         if role_of(&table) != role_of(&known) {
             table.options_revision = revision;
         }

@@ -5,6 +5,7 @@
 
 mod balance;
 mod cluster;
+mod conversion;
 mod disruption;
 mod groups;
 mod intercept;
@@ -90,6 +91,7 @@ impl State {
             Op::ChangeLink(op) => self.change_link(op),
             Op::HoldSplits(op) => self.hold_splits(op),
             Op::ResetVersions(op) => self.reset_versions(op),
+            Op::StepConversion(op) => self.step_conversion(op),
         }
     }
 
@@ -106,6 +108,7 @@ impl State {
                 | Op::NameHistory(_)
                 | Op::NoteAudit(_)
                 | Op::HoldSplits(_)
+                | Op::StepConversion(_)
         ) {
             return Ok(());
         }

@@ -10,6 +10,7 @@
 
 use super::shard::{check_cover, check_record};
 use super::{Done, unchanged};
+use crate::conversion::restart_if_restoring;
 use crate::destruction::table_is_due;
 use crate::state::{TABLE_RETENTION_MS, shard_of};
 use crate::{DEFAULT_NAME, Reject, State};
@@ -58,6 +59,8 @@ impl State {
         table.created_at_ms = self.now_ms;
         (table.deleted_at_ms, table.purge_after_ms, table.deleted_clock_ms) = (0, 0, 0);
         table.purging = false;
+        table.format = self.first_format();
+        restart_if_restoring(&mut table);
         table.state = TableState::TableCreating as i32;
         for shard in &mut shards {
             shard.revision = revision;
@@ -295,6 +298,7 @@ impl State {
 
     pub(super) fn finish_table(&mut self, mut table: v1::TableRecord) -> Done {
         table.revision = self.next_revision();
+        restart_if_restoring(&mut table);
         let change = self.write_table(table.clone());
         Ok((table_result(table), change))
     }

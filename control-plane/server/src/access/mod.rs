@@ -45,6 +45,7 @@ macro_rules! admin_calls {
 mod acts;
 mod caller;
 mod config;
+mod conversions;
 mod discover;
 mod forward;
 mod guard;
@@ -73,6 +74,7 @@ use tonic::{Request, Response, Status};
 use undb_proto::v1;
 use undb_proto::v1::access_server::AccessServer;
 use undb_proto::v1::admin_server::AdminServer;
+use undb_proto::v1::conversions_server::ConversionsServer;
 use undb_proto::v1::splits_server::SplitsServer;
 use undb_proto::v1::tickets_server::TicketsServer;
 use undb_runtime::Shutdown;
@@ -136,12 +138,14 @@ pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &
     let tickets = TicketsServer::new(login.clone()).max_decoding_message_size(QUESTION_BYTES_MAX);
     let holds =
         SplitsServer::new(splits::SplitHolds(login.clone())).max_decoding_message_size(QUESTION_BYTES_MAX);
+    let conversions = ConversionsServer::new(conversions::Conversions(login.clone()));
     let service = AccessServer::new(WithTicket(login, Access(Discover { config, meta, borrowed, limits })))
         .max_decoding_message_size(QUESTION_BYTES_MAX);
     routes
         .add_service(callers.before(service, &shell.check))
         .add_service(callers.before(tickets, &shell.check))
         .add_service(callers.before(holds, &shell.check))
+        .add_service(callers.before(conversions, &shell.check))
 }
 
 struct Access(Discover);

@@ -18,6 +18,7 @@ mod census;
 mod clocks;
 mod compact;
 mod config;
+mod conversions;
 mod deleted;
 mod describe;
 mod driver;

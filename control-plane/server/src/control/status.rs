@@ -75,6 +75,7 @@ pub(super) fn answer(
     // No problem: nothing that waits for a healthy cluster is to wait for a database.
     let cold = status.meta.iter().map(|meta| meta.cold_backup_problem.clone()).find(|why| !why.is_empty());
     status.notes.extend(cold);
+    super::conversions::describe(view.state, view.now.wall_ms, &mut status);
     let was_slow = |store: &&v1::StoreRecord| {
         let stats = view.fresh(store.store_id).map(|seen| seen.stats);
         stats.is_some_and(|stats| stats.disk_slow && stats.disk_trouble() == v1::DiskTrouble::None)

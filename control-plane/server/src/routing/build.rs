@@ -49,6 +49,8 @@ pub(super) fn table_route(
         link: table.link.as_ref().and_then(|link| link.role).map(|role| v1::LinkRole { fence: 0, ..role }),
         has_split_hold: splits::hold_is_in_effect(table, records.iter().copied()),
         splits_blocked: splits::are_blocked(table),
+        format_level: table.format.as_ref().map_or(0, |format| format.level),
+        converted_level: table.format.as_ref().map_or(0, |format| format.converted_level),
     };
     route.digest = digest(&route);
     route
@@ -114,7 +116,15 @@ pub(super) fn is_whole(route: &v1::TableRoute) -> bool {
 pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::RouteDelta> {
     let same = |r: &v1::TableRoute| {
         let splits = (r.has_split_hold, r.splits_blocked);
-        (r.table_id, r.version.map(|v| v.incarnation), r.is_tracked, r.link, splits)
+        (
+            r.table_id,
+            r.version.map(|v| v.incarnation),
+            r.is_tracked,
+            r.link,
+            splits,
+            r.format_level,
+            r.converted_level,
+        )
     };
     if same(old) != same(new) {
         return None;

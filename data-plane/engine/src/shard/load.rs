@@ -88,6 +88,7 @@ impl Shard {
         let installed = tree.install(applied, &mut system.chain(items));
         self.first_expiry.forget();
         installed?;
+        inner.names = super::names::NameCount::new(state.keys);
         inner.state = state;
         self.key_marks.clear();
         self.removals.written(id.index, false);

@@ -44,6 +44,7 @@ mod key_marks;
 mod link;
 mod load;
 mod marks;
+mod names;
 mod overlay;
 mod pinned;
 mod read;
@@ -206,6 +207,7 @@ struct Inner {
     shape: Option<Arc<Shape>>,
     clients: Clients,
     lock_changes: LockChanges,
+    names: names::NameCount,
     /// Why the memory is not that of the tree: nothing more is applied.
     poisoned: Option<String>,
 }
@@ -413,7 +415,9 @@ impl Shard {
             _ => self.recent.announce(&batch.ops),
         };
         let late_ops = (!enforces("note_before_write")).then(|| batch.ops.clone());
+        let new_names = names::NameCount::growth_by(&batch);
         self.tree.write(batch)?;
+        inner.names.add(new_names);
         drop(pending);
         drop(late_ops.map(|ops| self.recent.announce(&ops)));
         self.removals.written(entry.id.index, is_noted);
@@ -481,7 +485,8 @@ impl Inner {
     fn load(tree: &dyn Tree) -> Result<Inner> {
         let (state, shape) = State::decode(&tree.applied().state)?;
         let clients = Clients::load(tree)?;
-        Ok(Inner { state, shape, clients, lock_changes: LockChanges::default(), poisoned: None })
+        let names = names::NameCount::new(state.keys);
+        Ok(Inner { state, shape, clients, lock_changes: LockChanges::default(), names, poisoned: None })
     }
 
     fn stats(&self) -> ShardStats {

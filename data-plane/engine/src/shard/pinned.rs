@@ -6,6 +6,7 @@
 //! The shard outlives splits, merges and the removal of its replica. Garbage collection keeps the files that existed when it was
 //! pinned, so its holder must bound its age.
 
+use super::names::{NameCount, exists};
 use super::read::{Page, ScanRequest, Sight};
 use super::transaction::PinnedLocks;
 use super::{LockInfo, Result, Shape, Shard, ShardError};
@@ -21,10 +22,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_types::{KeyRange, LogId};
+use undb_types::{KeyRange, LogId, Partitioning, redis_kind};
 
 /// Concurrent openings hold the writer's lock for a moment. An apply may hold it for long, and is not waited for.
 const OTHER_PINS_WITHIN: Duration = Duration::from_micros(200);
+/// A shard with at most this many names leaves those that have expired out of its count.
+const SCANNED_NAMES_MAX: i64 = 10_000;
 
 /// Why a shard was not pinned.
 #[derive(Debug)]
@@ -44,6 +47,8 @@ pub struct ShardPin {
     applied: Option<LogId>,
     now_ms: u64,
     locks: PinnedLocks,
+    names: NameCount,
+    may_have_expired: bool,
     /// The shard's shape, unless it still has its first one.
     pub shape: Option<Arc<Shape>>,
     /// The transactions that had committed with this shard as their home.
@@ -62,6 +67,8 @@ impl Shard {
             applied: self.tree.applied().log_id,
             now_ms: inner.state.now_ms,
             locks: self.locks.pin(),
+            names: inner.names.clone(),
+            may_have_expired: inner.state.timed_keys > 0 && self.first_expiry.get() <= inner.state.now_ms,
             shape: inner.shape.clone(),
             commit_records: self.commit_records(),
         })
@@ -108,6 +115,8 @@ impl ShardPin {
         Ok(PinnedShard {
             tree,
             overlay,
+            names: self.names,
+            may_have_expired: self.may_have_expired,
             expiry: Arc::new(PinnedExpiry { now_ms: self.now_ms, locks: self.locks }),
         })
     }
@@ -155,6 +164,9 @@ impl PinnedExpiry {
 pub struct PinnedShard {
     tree: Box<dyn PinnedTree>,
     overlay: BTreeMap<Bytes, CommittedWrite>,
+    names: NameCount,
+    /// The tree may have expired records that no sweep has removed yet.
+    may_have_expired: bool,
     expiry: Arc<PinnedExpiry>,
 }
 
@@ -195,6 +207,28 @@ impl PinnedShard {
             page.rows.iter_mut().zip(values).for_each(|(row, value)| row.value = Some(value));
         }
         Ok(page)
+    }
+
+    /// Returns how many records Redis clients see as keys. `range` must be that of the whole shard. In a large shard, the count
+    /// includes the records that have expired and are not swept yet.
+    pub fn count_names(&self, partitioning: Partitioning, range: &KeyRange) -> Result<u64> {
+        let counts = |key: &[u8], entry: Option<&Entry>| {
+            i64::from(exists(entry.map(|entry| entry.meta)) && redis_kind::is_name(partitioning, key))
+        };
+        let count_in = |entries: Entries| {
+            entries
+                .map(|found| found.map(|(key, entry)| counts(&key, Some(&entry))))
+                .sum::<error::Result<i64>>()
+        };
+        let mut count = self.names.get(partitioning, || count_in(self.tree.range(range)?))?;
+        if self.may_have_expired && count <= SCANNED_NAMES_MAX {
+            return Ok(count_in(self.entries(range, false)?)?.unsigned_abs());
+        }
+        for (key, write) in &self.overlay {
+            let stored = self.tree.find(key)?.map(|(_, entry)| entry);
+            count += counts(key, write.clone().over(stored.clone()).as_ref()) - counts(key, stored.as_ref());
+        }
+        Ok(count.unsigned_abs())
     }
 
     /// Runs many small reads, like [`Shard::read_many`].

@@ -181,6 +181,7 @@ impl Shard {
         let done = done.and_then(|()| {
             let read = State::decode(&self.tree.applied().state);
             (inner.state, inner.shape) = read.inspect_err(|e| inner.poisoned = Some(e.to_string()))?;
+            inner.names = super::names::NameCount::new(inner.state.keys);
             self.key_marks.clear();
             self.removals.written(index, false);
             Ok(())

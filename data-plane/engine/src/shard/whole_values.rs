@@ -122,7 +122,13 @@ impl Run<'_> {
             PARTITIONINGS.into_iter().filter_map(|partitioning| redis_kind::owner(partitioning, key, kind))
         {
             let top_kind = self.live_kind(&key.slice_ref(top))?;
-            if (kind == FIELD && top_kind == HASH) || (kind == PAGE && redis_kind::has_pages(top_kind)) {
+            let is_owner = match (kind, top_kind) {
+                (FIELD, HASH) => true,
+                // A replica of level 5 knows no hash with pages, so the pages beside a header must stay unprotected.
+                (PAGE, HASH) => self.hash_header(&key.slice_ref(top))?.is_none(),
+                _ => kind == PAGE && redis_kind::has_pages(top_kind),
+            };
+            if is_owner {
                 return Ok(true);
             }
         }

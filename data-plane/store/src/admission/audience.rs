@@ -64,9 +64,9 @@ fn hide_value(record: &mut v1::Record) {
     }
 }
 
-/// Removes the parts of Redis values and the values of collections from a page of a scan, and returns their size.
-pub(crate) fn hide_in_page(page: &mut v1::ScanResponse, partitioning: Partitioning, reverse: bool) -> u64 {
-    // The scan continues after the other parts of the same value, unless a check must cover every key that it passes.
+/// Makes a scan continue after the other parts of the value in which its page has ended, unless a check must cover every key that
+/// it passes.
+pub(crate) fn skip_other_parts(page: &mut v1::ScanResponse, partitioning: Partitioning, reverse: bool) {
     if let Some(last) = page.records.last().filter(|_| page.check.is_none())
         && let Some(top) = owner(partitioning, &last.key, last.kind)
     {
@@ -75,6 +75,11 @@ pub(crate) fn hide_in_page(page: &mut v1::ScanResponse, partitioning: Partitioni
             page.next = if reverse { parts } else { prefix_end(&parts) };
         }
     }
+}
+
+/// Removes the parts of Redis values and the values of collections from a page of a scan, and returns their size.
+pub(crate) fn hide_in_page(page: &mut v1::ScanResponse, partitioning: Partitioning, reverse: bool) -> u64 {
+    skip_other_parts(page, partitioning, reverse);
     let mut removed_bytes = 0;
     page.records.retain_mut(|record| {
         let (is_kept, value_bytes) = (!is_part(partitioning, &record.key, record.kind), record.value.len());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
-use undb_proto::v1::{self, tickets_client::TicketsClient};
+use undb_proto::v1::{self, conversions_client::ConversionsClient, tickets_client::TicketsClient};
 use undb_runtime::{Credentials, rpc};
 
 use super::again;
@@ -111,12 +111,31 @@ impl Access {
                 .metadata_mut()
                 .insert_bin(ASKED_BY, MetadataValue::from_bytes(&prost::Message::encode_to_vec(entry)));
         }
+        let hold = |channel| async move { v1::splits_client::SplitsClient::new(channel).hold(request).await };
+        self.ask_one(hold, |answer| answer.error.take()).await.map(drop)
+    }
+
+    /// Makes a call about conversions at one endpoint.
+    pub async fn convert<
+        F: Future<Output = Result<tonic::Response<v1::ConversionResponse>, tonic::Status>>,
+    >(
+        &self,
+        call: impl FnOnce(ConversionsClient<rpc::AuthChannel>) -> F,
+    ) -> Result<v1::ConversionResponse> {
+        self.ask_one(|channel| call(ConversionsClient::new(channel)), |answer| answer.error.take()).await
+    }
+
+    /// After a failure, the next call asks another endpoint.
+    async fn ask_one<T, F: Future<Output = Result<tonic::Response<T>, tonic::Status>>>(
+        &self,
+        call: impl FnOnce(rpc::AuthChannel) -> F,
+        take_error: fn(&mut T) -> Option<v1::Error>,
+    ) -> Result<T> {
         let at = self.current.load(Ordering::Relaxed);
         let endpoint = self.endpoints.get(at % self.endpoints.len().max(1)).map_or("", String::as_str);
-        let mut client = v1::splits_client::SplitsClient::new(self.channel(endpoint)?);
-        let error = match tokio::time::timeout(ANSWERS_WITHIN, client.hold(request)).await {
-            Ok(Ok(answer)) => match answer.into_inner().error {
-                None => return Ok(()),
+        let error = match tokio::time::timeout(ANSWERS_WITHIN, call(self.channel(endpoint)?)).await {
+            Ok(Ok(mut answer)) => match take_error(answer.get_mut()) {
+                None => return Ok(answer.into_inner()),
                 Some(error) => Error::from_wire(&error),
             },
             Ok(Err(status)) => Error::from_status(&status),

@@ -78,6 +78,9 @@ pub(crate) struct RouteTable {
     pub has_split_hold: bool,
     /// The table does not split automatically, because of a hold or its spec.
     pub splits_blocked: bool,
+    /// As in `v1::TableRoute`.
+    pub format_level: u32,
+    pub converted_level: u32,
     /// The table records its changes.
     pub is_tracked: bool,
     /// The part that this site has in the table's link, without the fence.
@@ -131,6 +134,8 @@ impl RouteTable {
             hash_tags: route.hash_tags,
             has_split_hold: route.has_split_hold,
             splits_blocked: route.splits_blocked,
+            format_level: route.format_level,
+            converted_level: route.converted_level,
             is_tracked: route.is_tracked,
             link: route.link.unwrap_or_default().into(),
             version: version_of(&route.version),
@@ -399,6 +404,8 @@ impl RouteTable {
             hash_tags: self.hash_tags,
             has_split_hold: self.has_split_hold,
             splits_blocked: self.splits_blocked,
+            format_level: self.format_level,
+            converted_level: self.converted_level,
             is_tracked: self.is_tracked,
             link: (self.link.site != 0).then(|| self.link.into()),
         }

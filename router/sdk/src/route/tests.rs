@@ -41,6 +41,8 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
         link: None,
         has_split_hold: false,
         splits_blocked: false,
+        format_level: 0,
+        converted_level: 0,
     }
 }
 

@@ -2,7 +2,9 @@
 //!
 //! Any mark from before the first read is safe. An old one only makes a refusal more likely, so a busy client asks for none.
 
-use crate::Table;
+use super::{Proof, Snapshot};
+use crate::{Consistency, Table};
+use bytes::Bytes;
 use foldhash::HashMap;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -83,6 +85,28 @@ pub(super) async fn fix_marks<'a>(
         let _is_in_time = timeout(ANSWERED_WITHIN, join_all(awaited)).await;
     }
     sessions.into_iter().map(|(store, session)| (store, session.mark.0.lock().mark)).collect()
+}
+
+impl Table {
+    /// Returns a handle whose reads of these encoded keys fail with `SNAPSHOT_EXPIRED`, unless their answers have held since before
+    /// this call. It uses the marks that it has. Returns `None` unless this site serves the reads as the primary.
+    pub(crate) fn marked_for(&self, keys: &[Bytes]) -> Option<Table> {
+        let routes = self.route.current();
+        let is_plain = self.consistency == Consistency::Linearizable
+            && self.moment.is_none()
+            && self.core.gateway.is_none()
+            && routes.link.access.is_primary();
+        if !is_plain {
+            return None;
+        }
+        let mut marks = HashMap::default();
+        for store in keys.iter().filter_map(|key| routes.locate(key).leader_store()) {
+            let latest = |address| self.core.session(store, address).mark.0.lock().mark;
+            marks.entry(store).or_insert_with(|| routes.address(store).map_or(0, latest));
+        }
+        let Snapshot(moment) = Snapshot::new(self.core.clone(), Proof::Marks(marks, Vec::new()), None);
+        Some(Table { moment: Some(moment), ..self.clone() })
+    }
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl Table {
     }
 
     /// Returns the records at `keys` at one moment, in their order. Up to [`VIEW_KEYS_MAX`] keys of one shard take one ordinary
-    /// read. Any others are read in a transaction, so linearizably and at the primary site.
+    /// read. Any others are read linearizably at the primary site: with marks, and in a transaction if one has just changed.
     pub async fn get_atomic<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -116,6 +116,9 @@ impl Table {
                     async move { tx.get_many(table, keys).await }
                 };
                 return Client { core: self.core.clone() }.transact::<_, Error, _, _>(read).await;
+            }
+            if let Some(records) = self.read_unchanged(&keys, wanted).await? {
+                return Ok(records);
             }
             let (checked, is_one_view) = self.read_checked(keys.clone(), wanted).await?;
             let (records, checks): (Vec<Option<Record>>, Vec<Check>) = checked.into_iter().unzip();

@@ -461,7 +461,7 @@ impl World {
             (true, true) => undb_types::KeyRange { start: next.clone(), ..range },
         };
         let check = scan.wants_check.then(|| self.check_of_range(&passed));
-        v1::ScanResponse { records, next, check }
+        v1::ScanResponse { records, next, check, names: None }
     }
 
     fn write(&mut self, write: v1::WriteRequest) -> v1::WriteResponse {
@@ -545,6 +545,8 @@ impl World {
             link: None,
             has_split_hold: false,
             splits_blocked: false,
+            format_level: 0,
+            converted_level: 0,
         }
     }
 }

@@ -270,6 +270,9 @@ impl Control {
             link: Some(link.clone()),
             report: reports.of(table.table_id).cloned(),
             is_encrypted: encrypted.get(table.store_cluster.as_str()).copied().flatten(),
+            cluster_level: state.cluster().level,
+            format_level: table.format.as_ref().map_or(0, |format| format.level),
+            awaits_sweep: table.format.as_ref().is_some_and(|format| format.sweep_from_ms == 0),
         };
         let endpoint = reports.endpoint.as_ref().filter(|(at, _)| at.elapsed() < REPORT_LIFETIME);
         let endpoint = endpoint.map(|(_, endpoint)| endpoint.clone()).unwrap_or_default();

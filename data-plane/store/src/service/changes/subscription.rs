@@ -25,7 +25,7 @@ use undb_proto::v1::change_event::Kind;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::CopyWork;
-use undb_types::redis_kind::HASH_TOP_BYTES_MAX;
+use undb_types::redis_kind::HASH_HEADER_BYTES_MAX;
 use undb_types::{KeyRange, POSITION_SPANS_MAX, site_of, stamp_time_ms};
 
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
@@ -221,7 +221,7 @@ impl<'a> Subscription<'a> {
             let keys: Vec<_> = writes.iter().map(|write| write.top.clone()).collect();
             let (machine, now_ms) = (self.open.machine.clone(), self.call.feeds.host.now_ms());
             let read =
-                move || machine.shard().get_where(&keys, now_ms, |len| len <= HASH_TOP_BYTES_MAX as u64);
+                move || machine.shard().get_where(&keys, now_ms, |len| len <= HASH_HEADER_BYTES_MAX as u64);
             let tops = self.call.feeds.repair.read_on_thread(&self.replica, &self.open, read).await?;
             report_as_hashes(events, writes, tops.rows);
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod arrival;
 mod get_batch;
+mod name_pattern;
 mod pinned;
 mod query;
 pub(crate) mod range_deletion;

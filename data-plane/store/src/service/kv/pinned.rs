@@ -9,7 +9,7 @@ use crate::service::snapshot::views::PinnedView;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_proto::v1::kv_request::Op;
-use undb_proto::v1::{ErrorCode, kv_response};
+use undb_proto::v1::{ErrorCode, ScanResponse, kv_response};
 use undb_proto::wire_error;
 
 /// Serves one get or scan, whose rights have been checked.
@@ -52,11 +52,22 @@ async fn read(
             reply.bytes.merge(held);
             Ok(kv_response::Result::Get(get_to_wire(rows, None)))
         }
+        Op::Scan(scan) if scan.counts_names => {
+            if scan_from_wire(&scan).range != view.range {
+                let message = "a count of names needs the range of the whole shard";
+                return Err(Failure::Wire(wire_error(ErrorCode::InvalidArgument, message)));
+            }
+            let _permit = reader.intake.scan_permits(&outlet.scans, deadline).await.map_err(Failure::Wire)?;
+            let count =
+                move || shard.records.count_names(shard.partitioning, &shard.range).map_err(Failure::Shard);
+            let names = Some(on_thread(count).await?);
+            Ok(kv_response::Result::Scan(ScanResponse { names, ..Default::default() }))
+        }
         Op::Scan(scan) => {
             let _permit = reader.intake.scan_permits(&outlet.scans, deadline).await.map_err(Failure::Wire)?;
             let request = scan_from_wire(&scan);
             let page = on_thread(move || shard.records.scan(&request).map_err(Failure::Shard)).await?;
-            page_answer(page, None, view.partitioning, scan.reverse, reply)
+            page_answer(page, None, view.partitioning, &scan, reply)
         }
         _ => Err(Failure::Wire(wire_error(ErrorCode::Internal, "a request was admitted as a pinned read"))),
     }

@@ -413,10 +413,9 @@ pub async fn serve_scan(
     deadline: Instant,
     mut reply: Reply,
 ) {
-    let reverse = scan.reverse;
-    let page = scan_page(&reader, &replica, &open, scan, deadline, &mut reply).await;
+    let page = scan_page(&reader, &replica, &open, scan.clone(), deadline, &mut reply).await;
     let answer =
-        page.and_then(|(page, check)| page_answer(page, check, replica.partitioning, reverse, &mut reply));
+        page.and_then(|(page, check)| page_answer(page, check, replica.partitioning, &scan, &mut reply));
     reply.send(answer.map_err(|failure| reader.repair.read_failed(&replica, failure)));
 }
 
@@ -425,13 +424,14 @@ pub(super) fn page_answer(
     page: Page,
     check: Option<Check>,
     partitioning: Partitioning,
-    reverse: bool,
+    scan: &v1::ScanRequest,
     reply: &mut Reply,
 ) -> Result<Answer, Failure> {
     let (mut unsent_bytes, mut page) = (page.skipped_bytes as u64, page_to_wire(page, check));
     if reply.audience.is_application() {
-        unsent_bytes += crate::admission::audience::hide_in_page(&mut page, partitioning, reverse);
+        unsent_bytes += crate::admission::audience::hide_in_page(&mut page, partitioning, scan.reverse);
     }
+    unsent_bytes += super::name_pattern::keep_matches(&mut page, partitioning, scan);
     reply.tally.iter().for_each(|tally| tally.charge(unsent_bytes));
     pay(page, &mut reply.bytes).map(Answer::Scan)
 }
@@ -567,6 +567,7 @@ fn page_to_wire(page: Page, check: Option<Check>) -> v1::ScanResponse {
         records: page.rows.into_iter().map(record).collect(),
         next: page.next.unwrap_or_default(),
         check: check.map(check_to_wire),
+        names: None,
     }
 }
 

@@ -1,0 +1,80 @@
+//! Records the steps of a table's conversion (see [`crate::conversion`]). They need no control lease.
+
+use super::table::table_result;
+use super::{Done, unchanged};
+use crate::conversion::{is_converted, is_linked, restart};
+use crate::{Feature, Reject, State};
+use undb_proto::v1::conversion_step::Step;
+use undb_proto::v1::{self, ErrorCode, SweepProgress, TableFormat, TableState};
+use undb_types::FORMAT_LEVEL;
+
+/// Writers hear of the new level within this time, so that the sweep need not miss their last records in the old forms.
+const ROUTES_WITHIN_MS: u64 = 5_000;
+/// Another process takes over a sweep that has not advanced for this long.
+const CLAIM_MS: u64 = 30_000;
+/// A sweep that has left a value unconverted is repeated after this time.
+const RETRY_MS: u64 = 600_000;
+
+impl State {
+    /// Returns the format of a new table, which has no records yet.
+    pub(super) fn first_format(&self) -> Option<TableFormat> {
+        self.allows(Feature::Conversions).then(|| TableFormat {
+            level: FORMAT_LEVEL,
+            converted_level: FORMAT_LEVEL,
+            sweep_from_ms: 1,
+            ..Default::default()
+        })
+    }
+
+    pub(super) fn step_conversion(&mut self, op: v1::ConversionStep) -> Done {
+        self.require(Feature::Conversions, "converting a table")?;
+        let known = self.table(op.table_id).filter(|table| table.state() != TableState::TableDeleted);
+        let missing =
+            || Reject::new(ErrorCode::TableNotFound, format!("there is no table with id {}", op.table_id));
+        let known = known.cloned().ok_or_else(missing)?;
+        let mut format = known.format.clone().unwrap_or_default();
+        let has_begun = format.level >= FORMAT_LEVEL;
+        let owner = format.progress.as_ref().map(|progress| progress.process);
+        match op.step.ok_or_else(|| Reject::invalid("the request names no step"))? {
+            Step::Begin(_) if !has_begun => {
+                format.level = FORMAT_LEVEL;
+                format.sweep_from_ms = if is_linked(&known) { 0 } else { self.now_ms + ROUTES_WITHIN_MS };
+            }
+            Step::AllowSweep(_) if has_begun && format.sweep_from_ms == 0 => {
+                format.sweep_from_ms = self.now_ms + ROUTES_WITHIN_MS;
+            }
+            Step::Restart(_) if has_begun => restart(&mut format),
+            Step::Begin(_) | Step::AllowSweep(_) | Step::Restart(_) => return unchanged(table_result(known)),
+            Step::Claim(process) => {
+                let is_due = (1..=self.now_ms).contains(&format.sweep_from_ms) && !is_converted(&known);
+                if !is_due || (format.claimed_until_ms > self.now_ms && owner != Some(process)) {
+                    return Err(Reject::conflict(format!(
+                        "the sweep of table {} cannot be claimed now",
+                        known.name
+                    )));
+                }
+                format.progress.get_or_insert_default().process = process;
+                format.claimed_until_ms = self.now_ms + CLAIM_MS;
+            }
+            Step::Advance(progress) | Step::Finish(progress) if owner != Some(progress.process) => {
+                return Err(Reject::conflict(format!(
+                    "the sweep of table {} was taken over or restarted",
+                    known.name
+                )));
+            }
+            Step::Advance(progress) => {
+                (format.progress, format.claimed_until_ms) = (Some(progress), self.now_ms + CLAIM_MS);
+            }
+            Step::Finish(SweepProgress { problem, .. }) => {
+                restart(&mut format);
+                if problem.is_empty() {
+                    format.converted_level = format.level;
+                } else {
+                    format.sweep_from_ms = self.now_ms + RETRY_MS;
+                }
+                format.last_problem = problem;
+            }
+        }
+        self.finish_table(v1::TableRecord { format: Some(format), ..known })
+    }
+}

@@ -1,0 +1,66 @@
+//! Decides which tables must be converted to the stored forms of this build (docs/internals/conversions.md).
+//!
+//! ```text
+//! no format --begin--> writers use the new forms --claim, advance--> sweeping --finish--> converted
+//!                                 ^------------------------ restart, or a restore ------------'
+//! ```
+//! A linked table begins only when its link process has heard that every site has the level.
+
+use crate::{Feature, State, restore_fence};
+use undb_proto::v1::{self, LinkStage, TableFormat, TableState};
+use undb_types::{FORMAT_LEVEL, LinkRole};
+
+/// What a table's conversion needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The step `begin`, which anybody may take.
+    Begin,
+    /// The step `begin` or `allow_sweep`, which its link process takes.
+    Link,
+    /// The step `allow_sweep`, because its link has been removed.
+    AllowSweep,
+    /// A sweep, once this time has come.
+    Sweep { from_ms: u64 },
+}
+
+/// Returns the tables that this site must convert. Another site converts a table of which it is the primary.
+pub fn unconverted(state: &State) -> impl Iterator<Item = (&v1::TableRecord, Need)> {
+    let is_allowed = state.allows(Feature::Conversions);
+    state.tables().take_while(move |_| is_allowed).filter_map(|table| Some((table, need_of(table)?)))
+}
+
+fn need_of(table: &v1::TableRecord) -> Option<Need> {
+    let is_idle = table.state() == TableState::TableReady && restore_fence(table) == 0;
+    let role = table.link.as_ref().and_then(|link| link.role).unwrap_or_default();
+    if is_converted(table) || !is_idle || !LinkRole::from(role).access.is_primary() {
+        return None;
+    }
+    Some(match table.format.as_ref().filter(|format| format.level >= FORMAT_LEVEL) {
+        Some(format) if format.sweep_from_ms > 0 => {
+            Need::Sweep { from_ms: format.sweep_from_ms.max(format.claimed_until_ms) }
+        }
+        _ if is_linked(table) => Need::Link,
+        Some(_) => Need::AllowSweep,
+        None => Need::Begin,
+    })
+}
+
+pub(crate) fn is_converted(table: &v1::TableRecord) -> bool {
+    table.format.as_ref().is_some_and(|format| format.converted_level >= FORMAT_LEVEL)
+}
+
+pub(crate) fn is_linked(table: &v1::TableRecord) -> bool {
+    table.link.as_ref().is_some_and(|link| link.stage() != LinkStage::Removed)
+}
+
+/// Makes the next sweep begin at the first key, and refuses the further steps of the one that runs.
+pub(crate) fn restart(format: &mut TableFormat) {
+    (format.converted_level, format.progress, format.claimed_until_ms) = (0, None, 0);
+}
+
+/// A backup can have records in any older form.
+pub(crate) fn restart_if_restoring(table: &mut v1::TableRecord) {
+    if restore_fence(table) != 0 {
+        table.format.iter_mut().for_each(restart);
+    }
+}

@@ -1,0 +1,95 @@
+//! Hands the conversions of tables to proxies, and records their steps. Metadata has all the state.
+
+use super::caller::{Caller, from_of};
+use super::login::Login;
+use futures::future::join_all;
+use rand::seq::IteratorRandom;
+use tonic::{Request, Response, Status};
+use undb_meta::conversion::{Need, unconverted};
+use undb_proto::v1::conversion_step::Step;
+use undb_proto::v1::{self, ErrorCode, meta_command::Op};
+use undb_proto::wire_error;
+
+/// The most tables that one call begins to convert.
+const BEGUN_MAX: usize = 100;
+
+pub(super) struct Conversions(pub Login);
+
+impl Conversions {
+    async fn propose(&self, table_id: u64, step: Step) -> Result<Option<v1::TableRecord>, v1::Error> {
+        let op = Op::StepConversion(v1::ConversionStep { table_id, step: Some(step) });
+        Ok(self.0.callers.meta.propose(0, op).await?.table)
+    }
+
+    async fn take_step(
+        &self,
+        request: Request<v1::ConversionStep>,
+        caller: Caller,
+    ) -> Result<Option<v1::TableRecord>, v1::Error> {
+        let (from, v1::ConversionStep { table_id, step }) = (from_of(&request), request.into_inner());
+        let step = step.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the request names no step"))?;
+        if let Some(user) = caller.user() {
+            let state = self.0.callers.meta.state();
+            let table = state.table(table_id).filter(|_| matches!(step, Step::Restart(_)));
+            self.0.require_rights(&state, user, &table.ok_or_else(only_for_proxies)?.name, from)?;
+        }
+        self.propose(table_id, step).await
+    }
+
+    async fn claim_any(&self, process: u64, caller: Caller) -> Result<Option<v1::TableRecord>, v1::Error> {
+        if caller.user().is_some() {
+            return Err(only_for_proxies());
+        }
+        let (state, now_ms) = (self.0.callers.meta.state(), undb_runtime::Clock::real().now_ms());
+        let first_step = |(table, need): (&v1::TableRecord, Need)| match need {
+            Need::Begin => Some((table.table_id, Step::Begin(v1::Empty {}))),
+            Need::AllowSweep => Some((table.table_id, Step::AllowSweep(v1::Empty {}))),
+            Need::Link | Need::Sweep { .. } => None,
+        };
+        let steps: Vec<_> = unconverted(&state).filter_map(first_step).take(BEGUN_MAX).collect();
+        // A random choice keeps proxies from competing for one table, and a table that fails from blocking the others.
+        let due = unconverted(&state)
+            .filter(|(_, need)| matches!(need, Need::Sweep { from_ms } if *from_ms <= now_ms));
+        let due = due.map(|(table, _)| table.table_id).choose(&mut rand::rng());
+        drop(state);
+        // A step that fails is taken again by the next call.
+        join_all(steps.into_iter().map(|(table_id, step)| self.propose(table_id, step))).await;
+        match due {
+            Some(table_id) => self.propose(table_id, Step::Claim(process)).await,
+            None => Ok(None),
+        }
+    }
+}
+
+fn only_for_proxies() -> v1::Error {
+    wire_error(ErrorCode::PermissionDenied, "converting tables needs a token of the cluster")
+}
+
+fn response(result: Result<Option<v1::TableRecord>, v1::Error>) -> Response<v1::ConversionResponse> {
+    Response::new(match result {
+        Ok(table) => {
+            let v1::TableRecord { name, table_id, format, .. } = table.unwrap_or_default();
+            v1::ConversionResponse { error: None, table: name, table_id, format }
+        }
+        Err(error) => v1::ConversionResponse { error: Some(error), ..Default::default() },
+    })
+}
+
+#[tonic::async_trait]
+impl v1::conversions_server::Conversions for Conversions {
+    async fn step(
+        &self,
+        request: Request<v1::ConversionStep>,
+    ) -> Result<Response<v1::ConversionResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        Ok(response(self.take_step(request, caller).await))
+    }
+
+    async fn claim(
+        &self,
+        request: Request<v1::ClaimConversionRequest>,
+    ) -> Result<Response<v1::ConversionResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        Ok(response(self.claim_any(request.get_ref().process, caller).await))
+    }
+}

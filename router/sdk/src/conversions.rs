@@ -1,0 +1,36 @@
+//! The format level of a table, and the calls with which its conversion is coordinated (docs/internals/conversions.md).
+
+use crate::{Client, Result, Table};
+use undb_proto::v1::{self, conversion_step::Step};
+
+impl Client {
+    /// Claims the sweep of a table for a process. Returns `None` if no table needs one now.
+    #[doc(hidden)] // For proxies.
+    pub async fn claim_conversion(&self, process: u64) -> Result<Option<v1::ConversionResponse>> {
+        let request = v1::ClaimConversionRequest { process };
+        let claimed =
+            self.core.access.convert(|mut client| async move { client.claim(request).await }).await?;
+        Ok(Some(claimed).filter(|claimed| !claimed.table.is_empty()))
+    }
+}
+
+impl Table {
+    /// Returns the level whose stored forms writers may use, or 0 if those of level 5 are the latest.
+    #[doc(hidden)] // For data models.
+    pub fn format_level(&self) -> u32 {
+        self.serving_routes().format_level
+    }
+
+    /// Returns the level below which no record's form is, or 0 if that is unknown.
+    #[doc(hidden)] // For data models.
+    pub fn converted_level(&self) -> u32 {
+        self.serving_routes().converted_level
+    }
+
+    /// Records a step of the table's conversion at this site.
+    #[doc(hidden)] // For proxies, links and imports.
+    pub async fn step_conversion(&self, step: Step) -> Result<()> {
+        let request = v1::ConversionStep { table_id: self.route.current().table_id, step: Some(step) };
+        self.core.access.convert(|mut client| async move { client.step(request).await }).await.map(drop)
+    }
+}
