@@ -1,47 +1,44 @@
 //! Moves bytes between a Redis client and its session.
 //!
 //! ```text
-//! client ─> input ─ parser ─ session ─> running ─> output ─> client
+//! client ─> input ─ parser ─ session ─> backlog ─ step ─> output ─> client
 //! ```
 //! All of it goes on at once: clients send a whole pipeline before they read the first answer, so whoever
 //! waits for them to read must still take what they send.
 //!
-//! **Invariants.** Answers go out in the order of the commands. A write waits for the reads that were sent before it,
-//! and a read for the writes; how writes wait for each other is said in `writes`. `input` and `output` are bounded:
+//! **Invariants.** Commands take effect, and are answered, in their order: one step of the backlog runs at a time (see
+//! `command::pipeline`). A command that changes the session waits until the backlog is empty. `input` and `output` are bounded:
 //! while one is full, nothing is added to it. How long a client may be silent or not read is the listener's business. A
 //! large command that has begun comes in at last, however many others do, if its client sends it: while room is short, at the
 //! `Pace` that all ports demand.
 
-mod repeat;
+mod backlog;
 
 use crate::Failure;
-use crate::resp::{Parser, Protocol, Reply, bytes_of};
-use crate::room::{Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
+use crate::command::pipeline::Progress;
+use crate::resp::{Args, Parser, Protocol, Reply, bytes_of};
+use crate::room::{Precedence, Room, SMALL_BYTES_MAX, too_slow_for_others};
 use crate::seat::{Seat, rate_of};
 use crate::server::{Counted, Shared};
-use crate::session::{Found, Reads, Session, Step};
-use crate::writes::Write;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use crate::session::{Found, Session, Step};
+use backlog::{Backlog, Ready, STEP_BYTES_MAX, STEP_LEN_MAX};
+use bytes::{Buf, BufMut, BytesMut};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use futures::stream::{self, BoxStream, FuturesOrdered, SelectAll, StreamExt};
-use repeat::{ALWAYS_KEPT_BYTES, Unanswered};
+use futures::stream::{self, BoxStream, SelectAll, StreamExt};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use undb_front::{MemoryPool, Reservation};
+use undb_front::Reservation;
 use undb_runtime::Shutdown;
 use undb_runtime::listen::{Pace, Peer, Standing};
 use undb_types::VALUE_BYTES_MAX;
 
-const IN_FLIGHT_MAX: usize = 256;
-/// Of writes that go together, so that log entries stay small.
-const WRITES_BYTES_MAX: usize = 1024 * 1024;
-/// The most GETs that go together. Their replies leave together, and count against the proxy's memory only then.
-const GETS_MAX: usize = 32;
+/// The backlog has room for the next step while one runs, with the replies of MULTI between its commands.
+const BACKLOG_LEN_MAX: usize = 4 * STEP_LEN_MAX;
+const BACKLOG_BYTES_MAX: usize = 2 * STEP_BYTES_MAX;
 /// Read at a time, so that many who find room at the same moment do not take much more than there is.
 const READ_BYTES: usize = 16 * 1024;
 /// The input gets a new buffer only when less than this is free, because the commands that run still share the old one.
@@ -75,19 +72,10 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + 'static> Stream for S {}
 
-/// A command that has run, or several that went together.
-struct Done {
-    answers: Result<(Protocol, Vec<Reply>), Found>,
-    /// What it answers has happened, so the answer cannot be refused any more.
-    write: bool,
-    /// How many commands it counts as among those in flight.
-    count: usize,
-    /// What its words took.
-    bytes: usize,
-    /// Of a large answer, which may have to wait for those before it.
-    unwritten: Option<(Unwritten, Reservation)>,
-    /// The reads whose replies must follow these. It is boxed, because it is rare.
-    unanswered: Option<Box<Unanswered>>,
+/// The result of what was running.
+enum Done {
+    Step(Progress),
+    Alone(Found),
 }
 
 /// One client.
@@ -104,20 +92,13 @@ pub struct Connection<S> {
     output: BytesMut,
     /// Written, but perhaps still in a buffer of TLS.
     is_flushed: bool,
-    running: FuturesOrdered<BoxFuture<'static, Done>>,
-    running_bytes: usize,
-    /// The commands that run, and the GETs that were collected. Writes that go together count as one.
-    in_flight: usize,
-    /// What runs writes.
-    is_writing: bool,
-    /// They start together, when something else comes or nothing more is here.
-    writes: Vec<Write>,
-    /// The keys of GETs that start together, like `writes`.
-    gets: Vec<Bytes>,
-    /// The size of those commands.
-    gets_bytes: usize,
-    /// What must wait for what is in flight.
-    next: Option<(Step, usize)>,
+    backlog: Backlog,
+    /// A step of the backlog, or a command that runs alone.
+    running: Option<BoxFuture<'static, Done>>,
+    /// The size of the command that runs alone.
+    alone_bytes: usize,
+    /// A command that waits until the backlog is empty.
+    next: Option<Args>,
     /// What runs decides about what follows.
     is_alone: bool,
     /// Nothing more is taken: what runs is answered, and then it ends.
@@ -132,12 +113,10 @@ pub struct Connection<S> {
     held_commands: Reservation,
     /// Answers that were not read, what is watched, and what waits for EXEC.
     held_kept: Reservation,
-    /// The replies that wait for this client, in the output or behind other commands.
-    replies: Arc<MemoryPool>,
-    /// The output's part of `replies`.
-    held_output: Reservation,
-    /// It is set while a repeated read waits for the output to empty. Dropping it starts that read.
-    repeat_gate: Option<oneshot::Sender<()>>,
+    /// The most bytes of replies that may wait for this client.
+    replies_max: usize,
+    /// The next step waits until the output is empty, because its first reply did not fit.
+    is_crowded: bool,
     /// Among the clients, once it has shown who it is.
     counted: Option<Counted>,
     /// Of the large command that comes in or runs.
@@ -159,7 +138,7 @@ impl<S: Stream> Connection<S> {
     pub fn new(stream: S, peer: Option<Peer>, session: Session, shared: Arc<Shared>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (held_commands, held_kept) = (shared.room.reserve_commands(0), shared.room.reserve_kept(0));
-        let replies = MemoryPool::new(shared.room.answers_max().min(WAITING_BYTES_MAX));
+        let replies_max = shared.room.answers_max().min(WAITING_BYTES_MAX);
         Self {
             reader,
             writer,
@@ -171,13 +150,9 @@ impl<S: Stream> Connection<S> {
             input: BytesMut::new(),
             output: BytesMut::new(),
             is_flushed: true,
-            running: FuturesOrdered::new(),
-            running_bytes: 0,
-            in_flight: 0,
-            is_writing: false,
-            writes: Vec::new(),
-            gets: Vec::new(),
-            gets_bytes: 0,
+            backlog: Backlog::default(),
+            running: None,
+            alone_bytes: 0,
             next: None,
             is_alone: false,
             is_ending: false,
@@ -187,9 +162,8 @@ impl<S: Stream> Connection<S> {
             output_bytes: 0,
             held_commands,
             held_kept,
-            held_output: replies.reserve(0),
-            replies,
-            repeat_gate: None,
+            replies_max,
+            is_crowded: false,
             counted: None,
             precedence: None,
             entering: None,
@@ -238,7 +212,7 @@ impl<S: Stream> Connection<S> {
                     (self.precedence, self.entering) = (precedence, None);
                 }
                 written = write_some(&mut self.writer, &self.output), if must_write => self.wrote(written),
-                Some(done) = self.running.next(), if !self.running.is_empty() => self.finish(done),
+                Some(done) = OptionFuture::from(self.running.as_mut()) => self.finish(done),
                 messages = self.session.messages(), if takes_messages => self.send_messages(messages),
                 () = tokio::task::yield_now(), if goes_on => {}
                 () = self.seat.rest(), if is_paused => {}
@@ -260,6 +234,7 @@ impl<S: Stream> Connection<S> {
         if self.output.is_empty() {
             self.output = BytesMut::new();
         }
+        self.backlog.shrink();
         // An idle connection of a tenant whose grace is over goes too.
         if !self.is_ending
             && let Err(last) = self.follow_tenant()
@@ -299,6 +274,7 @@ impl<S: Stream> Connection<S> {
     /// Closes the connection as soon as the commands that have begun are done. Nothing more is sent.
     fn kill(&mut self) {
         (self.input, self.next, self.is_ending) = (BytesMut::new(), None, true);
+        self.backlog = Backlog::default();
         self.lose(io::ErrorKind::ConnectionAborted.into());
     }
 
@@ -307,9 +283,13 @@ impl<S: Stream> Connection<S> {
             // Another stranger waits for its place.
             return true;
         }
-        let is_served = self.running.is_empty() && self.next.is_none();
+        let is_served = self.is_idle() && self.next.is_none();
         let no_more = self.is_ending || (self.is_read_to_end && !self.has_more);
         no_more && is_served && self.output.is_empty() && self.is_flushed
+    }
+
+    fn is_idle(&self) -> bool {
+        self.running.is_none() && self.backlog.is_empty()
     }
 
     /// What the client may let wait on either way.
@@ -337,7 +317,7 @@ impl<S: Stream> Connection<S> {
         let is_large = self.is_partial() && self.input.len() >= SMALL_BYTES_MAX;
         let comes = is_large && !self.is_ending && !self.is_read_to_end;
         self.pace = comes.then(|| self.pace.unwrap_or_else(Pace::begin));
-        if !comes && (self.running.is_empty() || self.repeat_gate.is_some()) {
+        if !comes && self.running.is_none() {
             // Also where it only waits for its client to read earlier answers: that takes as long as the client likes.
             self.precedence = None;
         }
@@ -376,12 +356,9 @@ impl<S: Stream> Connection<S> {
     }
 
     fn may_take(&self) -> bool {
-        // A pipeline's own answers must not be why the next one is refused.
-        let answers_bytes = self.output.len() + (self.in_flight + 1) * self.answer_bytes;
-        let is_first = self.output.is_empty() && self.in_flight == 0;
-        let fits = is_first || answers_bytes <= self.replies.limit();
-        let room = fits && self.in_flight < IN_FLIGHT_MAX && self.running_bytes < self.waiting_max();
-        room && !self.is_ending
+        self.backlog.len() < BACKLOG_LEN_MAX
+            && self.backlog.bytes() < BACKLOG_BYTES_MAX.min(self.waiting_max())
+            && !self.is_ending
             && !self.is_alone
             && !self.seat.is_paused()
             && self.next.is_none()
@@ -412,15 +389,17 @@ impl<S: Stream> Connection<S> {
         self.lost.get_or_insert(error);
     }
 
-    /// Starts the whole commands that have come in, as far as there is room for their answers.
+    /// Takes the whole commands that have come in, and starts the next step if there is room for its answers.
     fn take_commands(&mut self) {
-        if self.output.is_empty() {
-            self.repeat_gate = None;
+        if self.is_idle()
+            && let Some(args) = self.next.take()
+        {
+            self.take(args);
         }
-        self.start_next();
         self.take_turn();
-        self.start_gets();
-        self.start_writes();
+        if !(self.has_more && self.may_take() && self.backlog.len() < STEP_LEN_MAX) {
+            self.start_step();
+        }
     }
 
     fn take_turn(&mut self) {
@@ -433,23 +412,8 @@ impl<S: Stream> Connection<S> {
             }
             match self.parser.next(&mut self.input, self.session.limits()) {
                 Ok(Some(args)) if args.is_empty() => {}
-                Ok(Some(args)) => {
-                    // IMPORTANT: before the session sees the command, which may change its user, protocol or consistency.
-                    if !args[0].eq_ignore_ascii_case(b"get") {
-                        self.start_gets();
-                    }
-                    let bytes = bytes_of(&args);
-                    if let Err(last) = self.follow_tenant() {
-                        return self.end_with(last);
-                    }
-                    self.seat.count(rate_of(&args[0]));
-                    let step = self.session.step(args);
-                    if !self.is_let_in() {
-                        return self.end_with(Reply::error("ERR max number of clients reached"));
-                    }
-                    self.next = Some((step, bytes));
-                    self.start_next();
-                }
+                Ok(Some(args)) if !self.is_idle() && self.session.must_wait(&args) => self.next = Some(args),
+                Ok(Some(args)) => self.take(args),
                 Ok(None) => self.has_more = false,
                 Err(error) => return self.end_with(Reply::error(format!("ERR {error}"))),
             }
@@ -467,26 +431,16 @@ impl<S: Stream> Connection<S> {
         self.counted.is_some() && self.peer.take().is_none_or(let_in)
     }
 
-    /// Starts the command that is next, unless it must wait for others.
-    fn start_next(&mut self) {
-        if !matches!(self.next, None | Some((Step::Write(_), _))) {
-            self.start_writes();
+    fn take(&mut self, args: Args) {
+        let bytes = bytes_of(&args);
+        if let Err(last) = self.follow_tenant() {
+            return self.end_with(last);
         }
-        if !matches!(self.next, None | Some((Step::Get(_), _))) {
-            self.start_gets();
+        self.seat.count(rate_of(&args[0]));
+        let step = self.session.step(args);
+        if !self.is_let_in() {
+            return self.end_with(Reply::error("ERR max number of clients reached"));
         }
-        let must_wait = match &self.next {
-            None => return,
-            // IMPORTANT: before a write is begun, all that runs has ended. Else a value could be gone before it was
-            // read, or a SET be lost and the DEL behind it done. Writes that follow one another begin together.
-            Some((Step::Alone(_) | Step::Write(_) | Step::Run { write: true, .. }, _)) => true,
-            Some((Step::Run { .. } | Step::Get(_) | Step::Read(_), _)) => self.is_writing,
-            Some(_) => false,
-        };
-        if must_wait && !self.running.is_empty() {
-            return;
-        }
-        let Some((step, bytes)) = self.next.take() else { return };
         match step {
             Step::Answer(reply) => self.answer(reply),
             Step::Close(reply) => self.end_with(reply),
@@ -494,168 +448,78 @@ impl<S: Stream> Connection<S> {
                 self.shared.logins.browser();
                 self.is_ending = true;
             }
-            Step::Write(write) => {
-                self.writes.push(write);
-                self.running_bytes += bytes;
-                if self.running_bytes > WRITES_BYTES_MAX {
-                    self.start_writes();
-                }
-            }
             // Nobody reads what it would answer.
-            Step::Run { write: false, .. } | Step::Get(_) | Step::Read(_) if self.lost.is_some() => {}
-            Step::Get(key) => {
-                self.gets.push(key);
-                self.gets_bytes += bytes;
-                self.in_flight += 1;
-                if self.gets.len() == GETS_MAX {
-                    self.start_gets();
-                }
-            }
-            Step::Read(reads) => self.start_reads(reads, bytes),
-            Step::Run { future, write } => {
-                self.start(write, bytes, 1, None, async move { vec![future.await] });
-            }
+            Step::Call(call) if self.lost.is_some() && !call.may_have_effect() => {}
+            Step::Call(call) => self.backlog.push_call(call, self.session.is_muted(), bytes),
             Step::Alone(future) => {
-                // A blocking command may have taken an element, so its reply is never refused.
-                let write = self.session.is_blocking();
-                self.is_alone = true;
-                self.running_bytes += bytes;
-                self.in_flight += 1;
-                self.running.push_back(Box::pin(async move {
-                    Done {
-                        answers: Err(future.await),
-                        write,
-                        count: 1,
-                        bytes,
-                        unwritten: None,
-                        unanswered: None,
-                    }
-                }));
+                debug_assert!(self.is_idle(), "such a command has waited");
+                (self.is_alone, self.alone_bytes) = (true, bytes);
+                self.running = Some(future.map(Done::Alone).boxed());
             }
         }
     }
 
-    fn start(
-        &mut self,
-        write: bool,
-        bytes: usize,
-        count: usize,
-        reads: Option<Unanswered>,
-        run: impl Future<Output = Vec<Reply>> + Send + 'static,
-    ) {
-        let (protocol, shared, own) = (self.session.protocol, self.shared.clone(), self.replies.clone());
-        self.is_writing = write;
-        self.in_flight += count;
-        self.running_bytes += bytes;
-        self.running.push_back(Box::pin(async move {
-            let mut replies = run.await;
-            let unanswered =
-                reads.and_then(|reads| reads.keep_fitting(&mut replies, &own, &shared.room)).map(Box::new);
-            let size: usize = replies.iter().map(Reply::bytes).sum();
-            let unwritten =
-                (size > ALWAYS_KEPT_BYTES).then(|| (shared.room.unwritten(size), own.reserve(size)));
-            Done { answers: Ok((protocol, replies)), write, count, bytes, unwritten, unanswered }
-        }));
-    }
-
-    fn start_reads(&mut self, reads: Reads, bytes: usize) {
-        let count = reads.count();
-        // A read that waits for nothing would gain nothing from a repetition.
-        let is_first = count == 1 && self.running.is_empty() && self.output.is_empty();
-        let repeatable = (!is_first).then(|| Unanswered::new(self.session.caller(), reads.clone()));
-        self.start(false, bytes, count, repeatable, self.session.read(reads));
-    }
-
-    /// Puts reads back before all that runs. They count as they did before, until the last one has its reply.
-    fn repeat(&mut self, reads: Unanswered, protocol: Protocol, count: usize, bytes: usize) {
-        let (gate, opened) = oneshot::channel();
-        self.repeat_gate = Some(gate);
-        self.in_flight += count;
-        self.running_bytes += bytes;
-        let (first, rest) = reads.split_first();
-        self.running.push_front(Box::pin(async move {
-            let _is_dropped = opened.await;
-            let (answers, unanswered) = (Ok((protocol, first.await)), rest.map(Box::new));
-            Done { answers, write: false, count, bytes, unwritten: None, unanswered }
-        }));
-    }
-
-    /// Starts the writes that were collected.
-    fn start_writes(&mut self) {
-        if !self.writes.is_empty() {
-            // They were collected while nothing else ran.
-            let bytes = std::mem::take(&mut self.running_bytes);
-            let writes = self.session.write_all(std::mem::take(&mut self.writes));
-            self.start(true, bytes, 1, None, writes);
-        }
-    }
-
-    /// Starts the GETs that were collected.
-    fn start_gets(&mut self) {
-        if !self.gets.is_empty() {
-            self.in_flight -= self.gets.len();
-            let (keys, bytes) = (self.gets.drain(..).collect(), std::mem::take(&mut self.gets_bytes));
-            self.start_reads(Reads::Gets(keys), bytes);
+    fn start_step(&mut self) {
+        let room = self.replies_max.saturating_sub(self.output.len());
+        // A pipeline's own answers must not be why the next one is refused.
+        let fits = self.output.is_empty() || (!self.is_crowded && self.answer_bytes <= room);
+        if fits && self.running.is_none() && !self.backlog.is_empty() {
+            let step = self.session.run(self.backlog.next_calls(), room, self.answer_bytes);
+            self.running = Some(step.map(Done::Step).boxed());
         }
     }
 
     fn end_with(&mut self, reply: Reply) {
-        self.start_gets();
-        self.start_writes();
         self.answer(reply);
         self.is_ending = true;
     }
 
     fn answer(&mut self, reply: Reply) {
-        let protocol = self.session.protocol;
-        if self.running.is_empty() {
-            self.send(protocol, &reply, false);
+        if self.is_idle() {
+            self.send(self.session.protocol, &reply, false)
         } else {
-            let answers = Ok((protocol, vec![reply]));
-            let done = Done { answers, write: false, count: 1, bytes: 0, unwritten: None, unanswered: None };
-            self.in_flight += 1;
-            self.running.push_back(Box::pin(std::future::ready(done)));
+            self.backlog.push_reply(reply)
         }
     }
 
-    /// Writes an answer, and those behind it that are there too.
-    fn finish(&mut self, first: Done) {
-        let mut done = Some(first);
-        while let Some(Done { answers, write, count, bytes, unwritten, unanswered }) = done {
-            self.in_flight -= count;
-            self.running_bytes -= bytes;
-            // It is about to count as a part of the output.
-            drop(unwritten);
-            let (protocol, replies) = answers.unwrap_or_else(|found| {
-                self.is_alone = false;
-                if self.session.has_given_up(&found) {
-                    self.session.found(found);
-                    self.is_ending = true;
-                    return (self.session.protocol, Vec::new());
-                }
-                // In this order: HELLO is answered in the protocol that it has chosen.
-                let (mut reply, protocol) = (self.session.found(found), self.session.protocol);
-                // A pool's connection may say nothing more for long, and must not wait among the strangers.
-                if !self.is_let_in() {
-                    (reply, self.is_ending) = (Reply::error("ERR max number of clients reached"), true);
-                }
-                // A login that the tenant has no room for is answered so, and nothing stays of it.
-                let is_login = self.seat.tenant() != self.session.tenant();
-                let refused = if is_login { self.follow_tenant().err() } else { None };
-                self.is_ending |= refused.is_some();
-                (protocol, vec![refused.unwrap_or(reply)])
-            });
-            replies.iter().for_each(|reply| self.send(protocol, reply, write));
-            self.held_output.resize(self.output.len());
-            if let Some(reads) = unanswered.filter(|_| self.lost.is_none()) {
-                self.repeat(*reads, protocol, count, bytes);
+    fn finish(&mut self, done: Done) {
+        self.running = None;
+        match done {
+            Done::Step(progress) => {
+                self.is_crowded = progress.is_crowded;
+                self.backlog.record(progress);
             }
-            done = self.running.next().now_or_never().flatten();
+            Done::Alone(found) => self.finish_alone(found),
         }
-        if self.running.is_empty() {
+        while let Some(Ready { reply, has_effect }) = self.backlog.pop_ready() {
+            self.send(self.session.protocol, &reply, has_effect);
+        }
+        if self.backlog.is_empty() {
             // Whatever has come behind it: others wait.
             self.precedence = None;
         }
+    }
+
+    fn finish_alone(&mut self, found: Found) {
+        (self.is_alone, self.alone_bytes) = (false, 0);
+        if self.session.has_given_up(&found) {
+            self.session.found(found);
+            self.is_ending = true;
+            return;
+        }
+        // A blocking command may have taken an element, and a transaction has committed, so their replies are never refused.
+        let has_effect = matches!(found, Found::Unblocked(_) | Found::Executed(..));
+        // In this order: HELLO is answered in the protocol that it has chosen.
+        let (mut reply, protocol) = (self.session.found(found), self.session.protocol);
+        // A pool's connection may say nothing more for long, and must not wait among the strangers.
+        if !self.is_let_in() {
+            (reply, self.is_ending) = (Reply::error("ERR max number of clients reached"), true);
+        }
+        // A login that the tenant has no room for is answered so, and nothing stays of it.
+        let is_login = self.seat.tenant() != self.session.tenant();
+        let refused = if is_login { self.follow_tenant().err() } else { None };
+        self.is_ending |= refused.is_some() || self.session.has_killed_itself();
+        self.send(protocol, &refused.unwrap_or(reply), has_effect);
     }
 
     /// Puts an answer into the output; `write`: of something that has happened.
@@ -708,14 +572,14 @@ impl<S: Stream> Connection<S> {
     }
 
     fn count_held(&mut self) {
-        self.held_commands.resize(self.input.len() + self.running_bytes);
-        self.held_output.resize(self.output.len());
+        let next_bytes = self.next.as_deref().map_or(0, bytes_of);
+        self.held_commands.resize(self.input.len() + self.backlog.bytes() + self.alone_bytes + next_bytes);
         self.held_kept.resize(self.output_bytes + self.session.kept_bytes());
     }
 
     /// Checked now and then: half of a large command takes room that others wait for.
     fn is_given_up(&self) -> bool {
-        let waits = self.running.is_empty() && !self.has_more && self.last_read.elapsed() > PATIENCE;
+        let waits = self.is_idle() && !self.has_more && self.last_read.elapsed() > PATIENCE;
         let is_half = self.input.len() >= SMALL_BYTES_MAX;
         let given_up = waits && (is_half || self.lost.is_some());
         if given_up && is_half {

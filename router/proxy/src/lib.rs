@@ -14,9 +14,8 @@
 //! HTTP ──> http ──────────────────────────────────> command ──────────────> keyspace ─> SDK
 //! gRPC ──> gateway ───────────────────────────────────────────────────────────────────> SDK
 //! ```
-//! **Invariants.** Answers of a connection are in the order of its commands; writes wait for the reads before them,
-//! reads for the writes, and writes of one shard for one another. A hash's meta record and its fields change
-//! together. What a client can make the proxy hold or compute is bounded, before the token much more so. A user's
+//! **Invariants.** The commands of a connection take effect, and are answered, in their order.
+//! What a client can make the proxy hold or compute is bounded, before the token much more so. A user's
 //! commands reach a table only through `users`.
 //!
 //! **Where to start**: `session.rs`. The commands and the data model are in `undb-redis`, whose modules this crate imports under
@@ -45,7 +44,6 @@ mod tables;
 mod tests;
 mod users;
 mod watchers;
-mod writes;
 mod zone;
 
 pub use config::{Config, DumpStreamEncoding};

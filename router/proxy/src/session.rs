@@ -1,7 +1,7 @@
 //! One Redis connection: what it has selected and who it is, and commands in flight.
 //!
-//! Reads that follow one another run side by side, and so do writes of different shards (see `writes`). Answers go out
-//! in the order of the commands. What concerns a whole table, and what changes the connection itself, runs alone.
+//! Commands on keys join the connection's backlog, and run with the state that the session has then. What concerns a whole table,
+//! and what changes the session, therefore waits until the backlog is empty.
 
 mod blocking;
 mod caller;
@@ -20,6 +20,7 @@ mod transaction;
 use crate::Failure;
 use crate::bus::{Bus, Subscriber};
 use crate::clients::ClientRecord;
+use crate::command::pipeline::Call;
 use crate::command::{Command, Context, Flag, Run, command, help_reply, unknown_subcommand};
 use crate::cursors::Cursors;
 use crate::multi::Multi;
@@ -27,7 +28,6 @@ use crate::resp::{Args, Limits, Protocol, Reply};
 use crate::server::Shared;
 use crate::staged::Watched;
 use crate::users::{User, Who};
-use crate::writes::{Write, write_all};
 use blocking::Blocking;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -38,8 +38,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use undb_sdk::{Consistency, SiteSession};
-
-pub use caller::{Caller, Reads};
 
 /// Of READONLY without a bound.
 const STALENESS: Duration = Duration::from_secs(1);
@@ -55,14 +53,8 @@ const STRANGER_WAIT: Duration = Duration::from_millis(10);
 pub enum Step {
     /// The answer is known.
     Answer(Reply),
-    /// It runs, and perhaps writes.
-    Run { future: BoxFuture<'static, Reply>, write: bool },
-    /// It may go together with its neighbours, by [`Session::write_all`].
-    Write(Write),
-    /// A GET of this key. It may go together with its neighbours, as [`Reads::Gets`].
-    Get(Bytes),
-    /// Another read, which may be repeated.
-    Read(Reads),
+    /// It runs in its turn, perhaps together with its neighbours, by [`Session::run`].
+    Call(Call),
     /// It runs alone: what follows depends on it. What it found goes to [`Session::found`].
     Alone(BoxFuture<'static, Found>),
     /// The last answer.
@@ -83,6 +75,8 @@ pub enum Found {
     User(Args, Result<Arc<User>, Failure>),
     /// The reply of a blocking command.
     Unblocked(Reply),
+    /// The reply of an EXEC, and its commands that concern the session, each with its position.
+    Executed(Reply, Vec<(usize, Args)>),
     /// Of RESET.
     Reset,
 }
@@ -120,6 +114,8 @@ pub struct Session {
     sites: SiteSession,
     /// The client has sent SENTINEL, so it is finding out what kind of server this is.
     has_asked_for_sentinel: bool,
+    /// A CLIENT KILL inside a transaction has named this connection.
+    has_killed_itself: bool,
 }
 
 impl Drop for Session {
@@ -151,6 +147,7 @@ impl Session {
             replies: Replies::default(),
             sites: SiteSession::for_connection(),
             has_asked_for_sentinel: false,
+            has_killed_itself: false,
             shared,
         };
         session.follow_user_and_table();
@@ -213,6 +210,22 @@ impl Session {
         if self.authenticated { Limits::KNOWN } else { Limits::STRANGER }
     }
 
+    /// Returns true if the connection must be closed after its last reply.
+    pub fn has_killed_itself(&self) -> bool {
+        self.has_killed_itself
+    }
+
+    /// Returns true if `step` must not get this command until all earlier ones have ended.
+    pub fn must_wait(&self, args: &[Bytes]) -> bool {
+        let Some(command) = command(&args[0]) else { return false };
+        match (command.run, &self.multi) {
+            (_, Some(_)) if !command.has(Flag::NotQueued) => false,
+            (Run::Table(_), _) => command.blocks() || command.is_whole_table(),
+            (Run::Session, Some(multi)) if command.name == "exec" => multi.concerns_session(),
+            (Run::Session, _) => !matches!(command.name, "ping" | "echo" | "multi" | "discard" | "unwatch"),
+        }
+    }
+
     /// Decides about the next command.
     pub fn step(&mut self, args: Args) -> Step {
         self.replies.begin_command();
@@ -257,14 +270,9 @@ impl Session {
         let step = match command.run {
             _ if is_queued => Step::Answer(self.queue(command, args)),
             Run::Session => self.session_command(command.name, &args),
-            Run::Table(_) if command.name == "get" => return Step::Get(args[1].clone()),
             Run::Table(_) if command.blocks() => return self.blocking_command(command, args),
-            Run::Table(_) => {
-                return match Write::new(command, args) {
-                    Ok(write) => Step::Write(write),
-                    Err(args) => self.table_command(command, args),
-                };
-            }
+            Run::Table(_) if command.is_whole_table() => return self.whole_table_command(command, args),
+            Run::Table(_) => return Step::Call(Call::Command(command, args)),
         };
         self.update_record();
         step
@@ -284,40 +292,16 @@ impl Session {
         name: &'static str,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
-        self.caller().run(name, 1, |_: &T| false, run)
+        self.caller(self.bus.clone()).run(name, run)
     }
 
-    fn table_command(&mut self, command: &'static Command, args: Args) -> Step {
-        // Scripts and PUBLISH have no keys in fixed places. They can have an effect although they do not write.
-        if !command.writes() && !command.is_whole_table() && command.keys.0 != 0 {
-            return Step::Read(Reads::Command(command, args));
-        }
-        let future = self.caller().call(command, args);
-        if command.is_whole_table() {
-            return Step::Alone(Box::pin(async move { Found::Answer(future.await) }));
-        }
-        Step::Run { future: Box::pin(future), write: command.writes() }
-    }
-
-    /// Runs writes that followed one another; an answer for each.
-    pub fn write_all(&self, writes: Vec<Write>) -> BoxFuture<'static, Vec<Reply>> {
-        let len = writes.len();
-        let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
-        let shared = self.shared.clone();
-        self.caller().run_together(name, 1, len, move |cx| async move {
-            let started = Instant::now();
-            let replies = write_all(cx, &writes).await;
-            if len > 1 {
-                let took = started.elapsed();
-                writes.iter().for_each(|write| shared.statistics.count_time(write.name(), took));
-            }
-            replies
-        })
-    }
-
-    /// Runs reads with the session's current table, user and consistency.
-    pub fn read(&self, reads: Reads) -> BoxFuture<'static, Vec<Reply>> {
-        self.caller().read(reads)
+    fn whole_table_command(&self, command: &'static Command, args: Args) -> Step {
+        let answer = self.with_table(command.name, move |cx| {
+            command.call(cx.at_primary_if(command.depends_on_reads()), args)
+        });
+        Step::Alone(Box::pin(async move {
+            Found::Answer(answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)))
+        }))
     }
 
     /// Takes over what a command has found that ran alone.
@@ -331,6 +315,7 @@ impl Session {
         match found {
             Found::Unblocked(reply) => return self.unblocked(reply),
             Found::Answer(reply) => return reply,
+            Found::Executed(reply, later) => return self.executed(reply, later),
             Found::User(args, user) => return self.looked_up(args, user),
             Found::Table(Ok(table)) => {
                 self.table = Some(table);

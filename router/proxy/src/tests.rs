@@ -8,7 +8,7 @@ use crate::memory::Memory;
 use crate::resp::{Args, Limits, Parser};
 use crate::room::Room;
 use crate::server::Shared;
-use crate::session::{Reads, Session, Step};
+use crate::session::{Session, Step};
 use crate::tables::Tables;
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use undb_runtime::TokenCheck;
 
 mod collection;
 mod hard;
+mod pipelines;
 mod proxies;
 mod queues;
 mod reference;
@@ -89,10 +90,13 @@ impl Client {
     pub async fn ask_args(&mut self, args: Args) -> String {
         let reply = match self.session.step(args) {
             Step::Answer(reply) | Step::Close(reply) => reply,
-            Step::Run { future, .. } => future.await,
-            Step::Write(write) => self.session.write_all(vec![write]).await.remove(0),
-            Step::Get(key) => self.session.read(Reads::Gets([key].into())).await.remove(0),
-            Step::Read(reads) => self.session.read(reads).await.remove(0),
+            Step::Call(call) => {
+                let reply = self.session.run(vec![Arc::new(call)], usize::MAX, 1).await.replies.remove(0);
+                if self.session.is_muted() {
+                    return String::new();
+                }
+                reply.expect("the first command has a reply")
+            }
             Step::Alone(future) => {
                 let found = future.await;
                 self.session.found(found)
@@ -102,6 +106,32 @@ impl Client {
         let mut out = BytesMut::new();
         reply.write(self.session.protocol, &mut out);
         String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ")
+    }
+
+    /// Returns the replies to a pipeline of table commands, with line ends shown as blanks.
+    pub async fn pipeline(&mut self, lines: &[&str]) -> Vec<String> {
+        let call = |line: &&str| match self
+            .session
+            .step(line.split(' ').map(|word| Bytes::from(word.to_owned())).collect())
+        {
+            Step::Call(call) => Arc::new(call),
+            _ => panic!("{line} is no table command"),
+        };
+        let calls: Vec<_> = lines.iter().map(call).collect();
+        let mut replies = vec![String::new(); calls.len()];
+        loop {
+            let open: Vec<usize> = (0..calls.len()).filter(|at| replies[*at].is_empty()).collect();
+            if open.is_empty() {
+                return replies;
+            }
+            let progress =
+                self.session.run(open.iter().map(|at| calls[*at].clone()).collect(), usize::MAX, 1).await;
+            for (at, reply) in open.into_iter().zip(progress.replies) {
+                let mut out = BytesMut::new();
+                reply.iter().for_each(|reply| reply.write(self.session.protocol, &mut out));
+                replies[at] = String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ");
+            }
+        }
     }
 
     async fn expect(&mut self, script: &[(&str, &str)]) {
@@ -408,7 +438,7 @@ async fn concurrent_changes_of_one_hash_are_all_there() {
                     let mut session = Session::new(shared.clone(), i);
                     async move {
                         match session.step(args) {
-                            Step::Write(write) => session.write_all(vec![write]).await,
+                            Step::Call(call) => session.run(vec![Arc::new(call)], usize::MAX, 1).await,
                             _ => panic!("a table command"),
                         }
                     }

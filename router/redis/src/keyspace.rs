@@ -10,6 +10,15 @@ use undb_types::KeyPrefixes;
 
 pub use undb_proto::v1::validate_request::Marks;
 
+/// When the keys of one call are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moments {
+    /// Each is read at any moment during the call.
+    Any,
+    /// All are read as they were when the call began. A key fails with `SNAPSHOT_EXPIRED` if it may have changed lately.
+    One,
+}
+
 /// A record met by a walk over the keys.
 #[derive(Clone, Debug)]
 pub struct Found {
@@ -168,9 +177,18 @@ pub trait Keyspace: Send + Sync + 'static {
     /// The records of `keys`, in their order.
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>>;
 
-    /// Reads each key with its value, independently of the others.
-    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
-        let get = |key| async move { Ok(self.get(vec![key], true).await?.pop().flatten()) };
+    /// Reads each key with its value. Each has its own result.
+    fn get_each(
+        &self,
+        keys: Vec<Key>,
+        moments: Moments,
+    ) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        let get = move |key| async move {
+            let record = self.get(vec![key], true).await?.pop().flatten();
+            let unproved =
+                || Failure("ERR the table keeps no marks".into(), undb_sdk::ErrorCode::SnapshotExpired, None);
+            if moments == Moments::Any { Ok(record) } else { Err(unproved()) }
+        };
         Box::pin(join_all(keys.into_iter().map(get)))
     }
 
@@ -191,6 +209,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Like `write` for any shards. A check that fails is reported as a failed condition whose
     /// index is the length of the batch.
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome>;
+
+    /// Returns the table of the cluster, and the batch that `write_atomic` would send to it, for a commit with other tables.
+    fn stored_batch(&self, batch: Batch) -> Answer<'_, (undb_sdk::Table, Batch)> {
+        Box::pin(std::future::ready(self.sdk_table().map(|table| (table, batch))))
+    }
 
     /// Each mutation by itself; plain puts of one shard travel, and happen, together.
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>>;

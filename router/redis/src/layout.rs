@@ -5,7 +5,9 @@
 //! own name.
 
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Scope, Turn, Walk, Walked};
+use crate::keyspace::{
+    Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Moments, Scope, Turn, Walk, Walked,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -85,8 +87,12 @@ impl Keyspace for Tagged {
         self.0.get(keys.into_iter().map(placed).collect(), values)
     }
 
-    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
-        self.0.get_each(keys.into_iter().map(placed).collect())
+    fn get_each(
+        &self,
+        keys: Vec<Key>,
+        moments: Moments,
+    ) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        self.0.get_each(keys.into_iter().map(placed).collect(), moments)
     }
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
@@ -107,6 +113,10 @@ impl Keyspace for Tagged {
 
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
         self.0.write_atomic(batch.into_iter().map(|mutation| mutation.map_key(placed)).collect(), checks)
+    }
+
+    fn stored_batch(&self, batch: Batch) -> Answer<'_, (undb_sdk::Table, Batch)> {
+        self.0.stored_batch(batch.into_iter().map(|mutation| mutation.map_key(placed)).collect())
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {

@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::command::is_field;
 use crate::keyspace::{
-    Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Scope, Turn, Walk, Walked, behind,
+    Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Moments, Scope, Turn, Walk, Walked, behind,
 };
 use crate::layout::{named, placed};
 use bytes::Bytes;
@@ -120,9 +120,17 @@ impl Keyspace for Table {
         )
     }
 
-    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+    fn get_each(
+        &self,
+        keys: Vec<Key>,
+        moments: Moments,
+    ) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
         Box::pin(async move {
-            Table::get_each(self, keys).await.into_iter().map(|found| found.map_err(Failure::from)).collect()
+            let found = match moments {
+                Moments::One if keys.len() > 1 => self.get_each_unchanged(keys).await,
+                _ => Table::get_each(self, keys).await,
+            };
+            found.into_iter().map(|found| found.map_err(Failure::from)).collect()
         })
     }
 

@@ -33,7 +33,7 @@
 //! still locked. The proxy therefore reads a key before it removes the key's old pages or fields, because that read waits for
 //! the lock. A backup or a link thus never has the old top record without its parts.
 //!
-//! A group that writes nothing and has read several shards takes no locks. It reads the versions again at one moment, and runs
+//! A group that writes nothing takes no locks and no log entry. It reads the versions again at one moment, and runs
 //! again if they differ. The proxy does the same before it reports a failure that reads of different moments could have caused.
 //! A command that has read a pinned snapshot needs neither check.
 //!
@@ -45,6 +45,7 @@
 mod copies;
 mod dropped;
 mod effects;
+mod joint;
 mod listings;
 mod pages;
 mod registration;
@@ -52,6 +53,7 @@ mod validation;
 
 pub use copies::Copied;
 pub use effects::Effects;
+pub use joint::JointCommit;
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
 pub use pages::{PageSource, is_refusal};
@@ -72,7 +74,7 @@ use undb_sdk::{
     Batch, Change, Check, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record,
     VIEW_KEYS_MAX, WriteOutcome,
 };
-use undb_types::{KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
+use undb_types::{BATCH_LEN_MAX, KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
@@ -138,6 +140,7 @@ struct State {
     is_relaxed: bool,
     listings: Vec<listings::Listing>,
     has_created_key: bool,
+    joint: Option<JointCommit>,
     /// The keys of the batch that was committed, and what it did to each.
     committed: (Vec<Key>, Vec<Change>),
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
@@ -302,29 +305,48 @@ impl Staged {
         matches!(expiry, Expiry::Never | Expiry::After(_)).then_some(expiry)
     }
 
-    /// Reads records in few requests before the commands need them. If that fails, they are read when they are needed.
-    pub async fn prefetch(&self, mut keys: Vec<Key>, values: bool) {
-        keys.sort_unstable();
-        keys.dedup();
-        keys.retain(|key| !self.state.lock().prefetched.contains_key(key));
+    /// Reads the top records of keys in few requests before the commands need them, each with its value if its flag is set. With
+    /// `at_one_moment`, a transaction that writes nothing may need no validation. A refused read is repeated when it is needed.
+    pub async fn prefetch(&self, keys: &[(Bytes, bool)], at_one_moment: bool) {
+        let mut wanted = BTreeMap::<&Bytes, bool>::new();
+        keys.iter().for_each(|(key, value)| *wanted.entry(key).or_default() |= value);
         // A single read gains nothing from being early.
-        if keys.len() < 2 {
-            return;
+        if wanted.len() > 1 {
+            let part = |values: bool| {
+                let keys = wanted.iter().filter(|(_, value)| **value == values).map(|(key, _)| top(key));
+                self.prefetch_records(keys.collect(), values, at_one_moment)
+            };
+            futures::future::join(part(true), part(false)).await;
         }
-        let mut bytes = 0;
-        let parts_max = if values { 8 } else { LARGE_BATCH_LEN_MAX.div_ceil(VIEW_KEYS_MAX) };
-        for part in keys.chunks(VIEW_KEYS_MAX).take(parts_max) {
+    }
+
+    /// Like `prefetch` for any distinct records.
+    pub async fn prefetch_records(&self, keys: Vec<Key>, values: bool, at_one_moment: bool) {
+        let mut rest = &keys[..keys.len().min(LARGE_BATCH_LEN_MAX)];
+        // The size of the values is unknown until the first ones have arrived.
+        let (mut at_once, mut bytes) = (if values { VIEW_KEYS_MAX } else { BATCH_LEN_MAX }, 0);
+        while let Some(part) = rest.split_off(..at_once.min(rest.len())).filter(|part| !part.is_empty()) {
             let found = match values {
+                _ if at_one_moment => {
+                    self.table.get_atomic(part.to_vec(), values).await.map(|records| (records, true))
+                }
                 true => self.table.view(part.to_vec()).await,
                 false => self.table.get(part.to_vec(), false).await.map(|records| (records, false)),
             };
-            let Ok((records, is_one_moment)) = found else { return };
-            bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+            let (records, is_one_moment) = match found {
+                Ok(found) => found,
+                Err(failure) if is_refusal(&failure) => return,
+                Err(failure) => return drop(self.fail(failure)),
+            };
+            let part_bytes: usize = records.iter().flatten().map(|record| record.value.len()).sum();
             let mut state = self.state.lock();
             state.moments += if is_one_moment { 1 } else { part.len() };
             state
                 .prefetched
                 .extend(part.iter().cloned().zip(records.into_iter().map(|record| (record, values))));
+            bytes += part_bytes;
+            at_once =
+                (VALUE_BYTES_MAX / 4 / (part_bytes / part.len() + 1)).clamp(VIEW_KEYS_MAX, BATCH_LEN_MAX);
             if bytes > VALUE_BYTES_MAX {
                 return;
             }
@@ -534,7 +556,7 @@ impl Staged {
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
             let is_one_moment = state.records.len() <= 1 || state.moments <= 1 || self.is_at_snapshot();
-            if is_read_only && self.watched.is_empty() && is_one_moment {
+            if is_read_only && self.watched.is_empty() && is_one_moment && state.joint.is_none() {
                 return Ok(Committed::Done);
             }
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
@@ -546,7 +568,7 @@ impl Staged {
                 if is_guarded { unless_hash(mutation) } else { mutation }
             };
             let batch: Vec<Mutation> = state.records.iter().map(mutation).chain(unread).collect();
-            if batch.is_empty() {
+            if batch.is_empty() && state.joint.is_none() {
                 return Ok(Committed::Done);
             }
             let key_bytes: usize =
@@ -554,11 +576,11 @@ impl Staged {
             (batch, state.bytes_written + key_bytes, state.is_shrinking())
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
-        // Reads are cheaper than locks in several shards.
+        // Reads are cheaper than a log entry.
         if dropped.is_empty()
             && batch.iter().all(Mutation::is_check)
             && !self.must_check_listings()
-            && self.shards_of(&keys).contains(&1)
+            && self.state.lock().joint.is_none()
         {
             return Box::pin(self.validate()).await;
         }

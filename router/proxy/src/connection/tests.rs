@@ -45,14 +45,14 @@ async fn a_client_may_send_its_whole_pipeline_before_it_reads() {
 async fn gets_that_go_together_keep_their_order_their_own_errors_and_their_protocol() {
     let mut client = connect(None);
     // Enough replies for the connection to learn that they are small.
-    let mut pipeline = "SET a 1\r\nHSET h f v\r\n".to_owned() + &"GET a\r\n".repeat(3 * GETS_MAX);
+    let mut pipeline = "SET a 1\r\nHSET h f v\r\n".to_owned() + &"GET a\r\n".repeat(100);
     pipeline += "GET h\r\nGET\r\nGET b\r\nSET b 2\r\nGET b\r\nGET c\r\nHELLO 3\r\nGET c\r\n";
     client.write_all(pipeline.as_bytes()).await.expect("taken");
     client.shutdown().await.expect("sent");
     let mut answers = String::new();
     client.read_to_string(&mut answers).await.expect("answered");
     let expected = "+OK\r\n:1\r\n".to_owned()
-        + &"$1\r\n1\r\n".repeat(3 * GETS_MAX)
+        + &"$1\r\n1\r\n".repeat(100)
         + "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n\
            -ERR wrong number of arguments for 'get' command\r\n$-1\r\n+OK\r\n$1\r\n2\r\n$-1\r\n%";
     assert!(answers.starts_with(&expected) && answers.ends_with("\r\n_\r\n"), "{answers}");
@@ -80,63 +80,29 @@ async fn a_pipeline_that_is_cut_short_has_done_only_its_beginning() {
         tokio::task::yield_now().await;
     }
     drop(run);
-    assert_eq!((client.memory.len(), client.memory.writes()), (1, 1));
+    assert_eq!(client.memory.writes(), 0, "the commands share one commit");
 }
 
 #[tokio::test]
-async fn reads_run_side_by_side_and_a_write_waits_for_them() {
-    let (mut connection, _) = sent("");
-    connection.input.extend_from_slice(b"GET a\r\nGET b\r\nINCR c\r\nGET d\r\nGET e\r\n");
-    connection.has_more = true;
-    let mut in_flight = Vec::new();
-    loop {
-        connection.take_commands();
-        in_flight.push(connection.in_flight);
-        let Some(done) = connection.running.next().await else { break };
-        connection.finish(done);
-    }
-    assert_eq!(in_flight, [2, 1, 2, 0]);
-    assert_eq!(&connection.output[..], b"$-1\r\n$-1\r\n:1\r\n$-1\r\n$-1\r\n");
-}
-
-#[tokio::test]
-async fn writes_of_one_shard_travel_together_and_wait_for_no_other_shard() {
+async fn plain_writes_of_a_pipeline_travel_together() {
     let mut input: String = (0..1000).map(|i| format!("SET k{} {i}\r\n", i % 900)).collect();
     input += "SET far:a 1\r\nSET near 1\r\nSET far:b 1\r\nSET far:c 1\r\nGET k1\r\n";
-    let (connection, client) = sent(&input);
+    let (connection, mut client) = sent(&input);
     connection.run(Shutdown::new(Duration::from_secs(1))).await.expect_err("nobody reads");
-    assert_eq!(client.memory.len(), 904);
-    assert!(client.memory.writes() < 20, "{} writes", client.memory.writes());
-
-    let mut client = client;
-    write_while_stuck(&mut client, "far:b", &["SET a 1", "SET far:b 2", "SET c 1", "SET far:d 1"]).await;
-    assert_eq!(client.memory.len(), 906, "a and c, but not d, which lies behind b");
-}
-
-/// Runs writes of one pipeline as far as they come while the store of a key pauses.
-async fn write_while_stuck(client: &mut Client, stuck: &'static str, lines: &[&'static str]) {
-    let mut write =
-        |line: &&'static str| match client.session.step(line.split(' ').map(Bytes::from).collect()) {
-            Step::Write(write) => write,
-            _ => panic!("a write"),
-        };
-    let writes = lines.iter().map(&mut write).collect();
-    *client.memory.stuck.lock() = Some(stuck.into());
-    let mut writing = client.session.write_all(writes);
-    for _ in 0..100 {
-        assert!((&mut writing).now_or_never().is_none());
-        tokio::task::yield_now().await;
-    }
+    assert_eq!((client.memory.len(), client.ask("GET k1").await), (904, "$3 901".into()));
+    assert!(client.memory.writes() < 6, "{} writes", client.memory.writes());
 }
 
 #[tokio::test]
-async fn what_removes_something_waits_for_all_before_it() {
-    for removal in ["DEL live", "UNLINK live", "HDEL live f", "EXPIRE live 0", "PEXPIREAT live 1"] {
-        let mut client = Client::new(None);
-        client.ask("HSET live f v").await;
-        write_while_stuck(&mut client, "far:archive", &["SET far:archive v", removal]).await;
-        assert_eq!(client.ask("HGET live f").await, "$1 v", "{removal}");
-    }
+async fn a_command_that_changes_the_session_waits_for_those_before_it() {
+    let mut client = connect(None);
+    let pipeline =
+        "SET a 1\r\nSELECT 2\r\nGET a\r\nCLIENT REPLY SKIP\r\nSET a 2\r\nGET a\r\nSELECT 0\r\nGET a\r\n";
+    client.write_all(pipeline.as_bytes()).await.expect("taken");
+    client.shutdown().await.expect("sent");
+    let mut answers = String::new();
+    client.read_to_string(&mut answers).await.expect("answered");
+    assert_eq!(answers.replace("\r\n", " "), "+OK +OK $-1 $1 2 +OK $1 1 ");
 }
 
 #[tokio::test]
@@ -146,14 +112,6 @@ async fn neighbours_with_many_keys_do_not_look_for_all_at_once() {
     connection.run(Shutdown::new(Duration::from_secs(1))).await.expect_err("nobody reads");
     let keys_max = client.memory.keys_max.load(Ordering::Relaxed);
     assert!((1..=BATCH_LEN_MAX).contains(&keys_max), "{keys_max}");
-}
-
-#[tokio::test]
-async fn strings_of_a_pipeline_leave_no_fields_of_hashes_that_they_replace() {
-    let (connection, mut client) = sent("SET h v\r\nSET i v\r\n");
-    client.ask("HSET h f 1 g 2").await;
-    connection.run(Shutdown::new(Duration::from_secs(1))).await.expect_err("nobody reads");
-    assert_eq!((client.memory.len(), client.memory.writes()), (2, 2));
 }
 
 #[tokio::test]
@@ -230,7 +188,7 @@ async fn a_million_short_words_count_as_much_as_a_long_one() {
     connection.input.extend_from_slice(command.repeat(3).as_bytes());
     connection.has_more = true;
     connection.take_commands();
-    assert_eq!((connection.running.len(), connection.may_take()), (2, false));
+    assert_eq!((connection.backlog.len(), connection.may_take()), (1, false));
 }
 
 #[tokio::test]
@@ -271,11 +229,13 @@ async fn large_answers_are_refused_while_clients_leave_much_unread() {
     connection.input.extend_from_slice(b"GET k\r\nSTRLEN k\r\nGETDEL k\r\n");
     connection.has_more = true;
     connection.take_commands();
-    while let Some(done) = connection.running.next().await {
+    let mut received = Vec::new();
+    while let Some(done) = OptionFuture::from(connection.running.as_mut()).await {
         connection.finish(done);
+        received.extend_from_slice(&connection.output.split());
         connection.take_commands();
     }
-    let output = String::from_utf8_lossy(&connection.output);
+    let output = String::from_utf8_lossy(&received);
     assert!(output.starts_with("-OOM this proxy keeps at most 256 MiB"), "{output:.100}");
     assert!(output.contains("\r\n:2000001\r\n$2000001\r\n"), "what has happened is answered");
 }
@@ -302,8 +262,7 @@ async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
         client.ask_args(vec!["SET".into(), "large".into(), value.clone().into()]).await;
         // This is the state after many small replies, with a lower limit than usual.
         connection.answer_bytes = 8;
-        connection.replies = MemoryPool::new(2 << 20);
-        connection.held_output = connection.replies.reserve(0);
+        connection.replies_max = 2 << 20;
         let pipeline = (read.to_owned() + "GET none\r\n").repeat(READS) + "DEL large\r\n";
         connection.input.extend_from_slice(pipeline.as_bytes());
         connection.has_more = true;
@@ -312,11 +271,9 @@ async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
             connection.take_commands();
             connection.count_held();
             // The client reads only when nothing else can happen.
-            if connection.repeat_gate.is_none()
-                && let Some(done) = connection.running.next().await
-            {
+            if let Some(done) = OptionFuture::from(connection.running.as_mut()).await {
                 connection.finish(done);
-                assert!(connection.replies.bytes() < 3 << 20, "{} bytes", connection.replies.bytes());
+                assert!(connection.output.len() < 3 << 20, "{} bytes", connection.output.len());
             } else if connection.output.is_empty() {
                 break;
             } else {
@@ -325,21 +282,8 @@ async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
         }
         let expected = format!("${}\r\n{value}\r\n$-1\r\n", value.len()).repeat(READS) + ":1\r\n";
         assert!(received == expected.as_bytes(), "{read}: {} of {} bytes", received.len(), expected.len());
-        assert_eq!((connection.in_flight, connection.running_bytes), (0, 0));
+        assert_eq!((connection.backlog.len(), connection.backlog.bytes()), (0, 0));
     }
-}
-
-#[tokio::test]
-async fn an_answer_counts_while_it_waits_for_those_before_it() {
-    let (mut connection, mut client) = sent("");
-    client.ask("SETRANGE k 2000000 x").await;
-    connection.input.extend_from_slice(b"GET k\r\n");
-    connection.has_more = true;
-    connection.take_commands();
-    let done = connection.running.next().await.expect("it runs");
-    assert!(client.shared.room.bytes() > 2_000_000);
-    drop(done);
-    assert_eq!(client.shared.room.bytes(), 0);
 }
 
 #[tokio::test]

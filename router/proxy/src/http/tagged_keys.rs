@@ -13,7 +13,7 @@
 
 use super::checked::ScanReader;
 use crate::Failure;
-use crate::keyspace::{Fields, Found, Keyspace, Walk};
+use crate::keyspace::{Fields, Found, Keyspace, Moments, Walk};
 use crate::layout::{named, placed};
 use crate::selection::TagPrefix;
 use bytes::Bytes;
@@ -179,7 +179,7 @@ impl Matches {
         let len = self.found.iter().take_while(fits).count();
         self.cut_at(len);
         let keys: Vec<Key> = self.found.drain(..).map(|found| found.key).collect();
-        for (key, record) in keys.iter().zip(stored.get_each(keys.clone()).await) {
+        for (key, record) in keys.iter().zip(stored.get_each(keys.clone(), Moments::Any).await) {
             self.found.extend(record?.map(|record| Found { key: key.clone(), record }));
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! CLIENT REPLY, with which a client turns replies off. Such a client does not read the reply to this command either, so a
 //! refusal would make it take every later reply for that of another command.
 
-use super::{Reads, Session, Step};
+use super::{Session, Step};
 use crate::Failure;
 use crate::resp::Reply;
 
@@ -49,27 +49,19 @@ impl Replies {
 }
 
 impl Session {
-    /// Removes the reply from a step if the client does not want it. A command that runs alone is filtered when it ends.
+    /// Removes a known reply if the client does not want it. A command that runs alone is filtered when it ends.
     pub(super) fn filter_replies(&self, step: Step) -> Step {
         match step {
-            _ if !self.replies.is_muted => step,
             Step::Answer(reply) => Step::Answer(self.replies.filter(reply)),
             Step::Close(reply) => Step::Close(self.replies.filter(reply)),
-            Step::Run { future, write } => run_silently(future, write),
-            Step::Write(write) => run_silently(self.write_all(vec![write]), true),
-            Step::Get(key) => run_silently(self.read(Reads::Gets([key].into())), false),
-            Step::Read(reads) => run_silently(self.read(reads), false),
-            Step::Alone(_) | Step::HangUp => step,
+            Step::Call(_) | Step::Alone(_) | Step::HangUp => step,
         }
     }
-}
 
-fn run_silently(command: impl Future + Send + 'static, write: bool) -> Step {
-    let future = Box::pin(async move {
-        command.await;
-        nothing()
-    });
-    Step::Run { future, write }
+    /// Returns true if the client wants no reply to the command that `step` has taken last.
+    pub fn is_muted(&self) -> bool {
+        self.replies.is_muted
+    }
 }
 
 fn nothing() -> Reply {

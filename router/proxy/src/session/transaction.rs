@@ -2,12 +2,12 @@
 
 use super::{Found, Session, Step};
 use crate::Failure;
-use crate::command::{Command, Queued, Run, exec, subcommand, watch};
-use crate::multi::Multi;
+use crate::command::pipeline::Call;
+use crate::command::{Command, Exec, Queued, Run, exec_across_tables, subcommand, watch};
+use crate::multi::{Multi, Plan};
 use crate::resp::{Args, Reply};
 use crate::staged::Watched;
 use bytes::Bytes;
-use std::sync::Arc;
 use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX};
 
 /// They only answer, so they may wait for EXEC.
@@ -19,6 +19,15 @@ impl Session {
     pub(super) fn queue(&mut self, command: &'static Command, args: Args) -> Reply {
         // They wait for EXEC, and slices would keep all that came in with them.
         let args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        let chosen =
+            (command.name == "select").then(|| self.shared.tables.choose(&String::from_utf8_lossy(&args[1])));
+        if let (Some(multi), "client" | "select") = (&mut self.multi, command.name) {
+            return match chosen.transpose() {
+                Ok(table) => multi.queue_for_session(args, table),
+                // As in Redis, it fails when it runs, and the other commands stay with their table.
+                Err(failure) => multi.queue(Queued::Answer(Reply::Error(failure.0))),
+            };
+        }
         let queued = match command.run {
             _ if command.is_refused_in_transactions() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
             Run::Table(_) => match subcommand(&args) {
@@ -26,10 +35,6 @@ impl Session {
                 Err(failure) => Err(Reply::Error(failure.0)),
             },
             Run::Session if command.name == "unwatch" => Ok(Queued::Answer(Reply::OK)),
-            // Libraries repeat SELECT when they are unsure which database is selected.
-            Run::Session if command.name == "select" && self.is_selected(&args[1]) => {
-                Ok(Queued::Answer(Reply::OK))
-            }
             Run::Session if CONNECTION_READS.contains(&command.name) => {
                 match self.session_command(command.name, &args) {
                     Step::Answer(reply) => Ok(Queued::Answer(reply)),
@@ -49,11 +54,54 @@ impl Session {
         }
     }
 
-    fn is_selected(&self, database: &[u8]) -> bool {
-        self.shared
-            .tables
-            .choose(&String::from_utf8_lossy(database))
-            .is_ok_and(|name| name == self.selected_name())
+    /// Runs a transaction that has CLIENT or SELECT, which take effect once its other commands have committed.
+    fn exec_with_session(&self, Plan { runs, later }: Plan, watched: Watched) -> Step {
+        let mut tables = vec![(self.selected_name().to_owned(), Vec::new())];
+        let mut order = Vec::new();
+        for (name, commands) in runs {
+            let known =
+                name.as_ref().map_or(Some(0), |name| tables.iter().position(|(known, _)| known == name));
+            let index = known.unwrap_or(tables.len());
+            tables.extend(name.filter(|_| known.is_none()).map(|name| (name, Vec::new())));
+            order.extend(std::iter::repeat_n(index, commands.len()));
+            tables[index].1.extend(commands);
+        }
+        let mut watched = Some(watched);
+        let part = |(name, queued): (String, Vec<Queued>)| {
+            let exec = Exec::new(queued, watched.take().unwrap_or_default(), self.shared.room.clone());
+            (self.caller(self.bus_of(&name)), exec)
+        };
+        let parts: Vec<_> = tables.into_iter().map(part).collect();
+        let answer = self.with_table("exec", |_| {
+            Box::pin(async move {
+                let mut opened = Vec::with_capacity(parts.len());
+                for (caller, exec) in parts {
+                    opened.push((caller.open().await?, exec));
+                }
+                exec_across_tables(opened, order).await
+            })
+        });
+        Step::Alone(Box::pin(async move {
+            Found::Executed(answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)), later)
+        }))
+    }
+
+    /// Runs the commands of a committed transaction that concern the session, and puts their replies among the others.
+    pub(super) fn executed(&mut self, mut reply: Reply, later: Vec<(usize, Args)>) -> Reply {
+        let Reply::Array(replies) = &mut reply else { return reply };
+        for (position, args) in later {
+            if args[0].eq_ignore_ascii_case(b"select") {
+                self.table = self.shared.tables.choose(&String::from_utf8_lossy(&args[1])).ok();
+                self.follow_user_and_table();
+                continue;
+            }
+            let step = self.client(&args[1..]);
+            self.has_killed_itself |= matches!(step, Step::Close(_));
+            if let Step::Answer(reply) | Step::Close(reply) = step {
+                replies[position] = reply;
+            }
+        }
+        reply
     }
 
     pub(super) fn keep_watched(&mut self, mut found: Watched) -> Result<(), Failure> {
@@ -103,14 +151,10 @@ impl Session {
                 let queued = is_here.map_err(|failure| Reply::Error(failure.0));
                 match queued.and_then(|()| multi.take()) {
                     Err(reply) => reply,
-                    Ok(queued) => {
-                        let (queued, room) = (Arc::new(queued), self.shared.room.clone());
-                        let answer = self.with_table("exec", move |cx| {
-                            Box::pin(exec(cx.at_primary_if(true), queued, watched, room))
-                        });
-                        let future =
-                            async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
-                        return Step::Run { future: Box::pin(future), write: true };
+                    Ok(plan) if !plan.later.is_empty() => return self.exec_with_session(plan, watched),
+                    Ok(mut plan) => {
+                        let queued = plan.runs.pop().unwrap_or_default().1;
+                        return Step::Call(Call::Exec(Exec::new(queued, watched, self.shared.room.clone())));
                     }
                 }
             }

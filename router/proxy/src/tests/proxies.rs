@@ -2,10 +2,7 @@
 
 use super::Client;
 use crate::bus::Connector;
-use crate::command::command;
 use crate::memory::Memory;
-use crate::writes::Write;
-use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -71,13 +68,9 @@ async fn a_write_serves_whole_queues_and_the_clients_to_which_they_move_elements
 
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_does_not_remove_what_a_blocked_client_waits_for() {
-    let [writer, other, _] = proxies();
+    let [mut writer, other, _] = proxies();
     let reply = block(&other, "BLPOP k 5").await;
-    let write = |line: &'static str| {
-        let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-        Write::new(command(&args[0]).expect("a command"), args).expect("a small write")
-    };
-    writer.session.write_all(vec![write("RPUSH k job"), write("DEL k")]).await;
+    assert_eq!(writer.pipeline(&["RPUSH k job", "DEL k"]).await, [":1", ":0"]);
     assert_eq!(reply.await.expect("no panic"), "*2 $1 k $3 job");
 }
 

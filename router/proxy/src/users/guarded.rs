@@ -2,7 +2,7 @@
 
 use super::User;
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Moments, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
@@ -143,11 +143,16 @@ impl Keyspace for Guarded {
         })
     }
 
-    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+    fn get_each(
+        &self,
+        keys: Vec<Key>,
+        moments: Moments,
+    ) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
         Box::pin(async move {
             let verdicts = join_all(keys.chunks(1).map(|key| self.allow(Verb::Read, key, of_key))).await;
             let allowed = keys.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
-            let mut found = self.keys.get_each(allowed.map(|(key, _)| key).collect()).await.into_iter();
+            let mut found =
+                self.keys.get_each(allowed.map(|(key, _)| key).collect(), moments).await.into_iter();
             verdicts
                 .into_iter()
                 .map(|verdict| verdict.and_then(|()| found.next().unwrap_or(Ok(None))))
@@ -188,6 +193,12 @@ impl Keyspace for Guarded {
             let mutations = self.allow_batch(batch).await?;
             self.keys.write_atomic(mutations.into_iter().collect(), checks).await
         })
+    }
+
+    fn stored_batch(&self, batch: Batch) -> Answer<'_, (undb_sdk::Table, Batch)> {
+        Box::pin(
+            async move { self.keys.stored_batch(self.allow_batch(batch).await?.into_iter().collect()).await },
+        )
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {

@@ -18,9 +18,9 @@ type Combine = fn(&mut [u8], &[u8]);
 /// The commands of this module, apart from GETBIT and SETBIT.
 pub fn commands() -> Vec<Command> {
     super::table::command_list! {
-        "bitcount" -2 (1,1,1) Reads bitcount; "bitpos" -3 (1,1,1) Reads bitpos;
+        "bitcount" -2 (1,1,1) Reads [ReadsValue] bitcount; "bitpos" -3 (1,1,1) Reads [ReadsValue] bitpos;
         "bitop" -4 (2,-1,1) Atomic bitop;
-        "bitfield" -2 (1,1,1) Updates field::bitfield; "bitfield_ro" -2 (1,1,1) Reads field::bitfield_ro;
+        "bitfield" -2 (1,1,1) Updates field::bitfield; "bitfield_ro" -2 (1,1,1) Reads [ReadsValue] field::bitfield_ro;
     }
 }
 

@@ -119,6 +119,16 @@ impl Contender {
             Self { has_met_others: self.has_met_others, ..Self::new(self.mode, self.conflicts_before_turn) };
     }
 
+    /// Releases its turn, for a command that is about to take turns in several tables.
+    pub fn release_turn(&mut self) {
+        self.turn = None;
+    }
+
+    /// Returns true if its command writes nothing.
+    pub fn only_reads(&self) -> bool {
+        self.mode == TurnMode::Shared
+    }
+
     /// Returns how many conflicts it has lost.
     pub fn conflicts(&self) -> u32 {
         self.conflicts

@@ -12,7 +12,7 @@ use sketch::Sketch;
 /// The commands of this module.
 pub fn commands() -> Vec<Command> {
     super::table::command_list! {
-        "pfadd" -2 (1,1,1) Updates [Pipelined] pfadd; "pfcount" -2 (1,-1,1) Snapshot pfcount;
+        "pfadd" -2 (1,1,1) Updates pfadd; "pfcount" -2 (1,-1,1) Snapshot pfcount;
         "pfmerge" -2 (1,-1,1) Atomic pfmerge;
     }
 }

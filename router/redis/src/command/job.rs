@@ -10,7 +10,7 @@ mod merge;
 pub use lane::Lanes;
 
 use super::contender::{Contender, PATIENCE};
-use super::model::{Item, top};
+use super::model::Item;
 use super::transaction::same_slot;
 use super::{Context, Outcome};
 use crate::Failure;
@@ -23,7 +23,7 @@ use lane::Route;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_runtime::trace::{self, TraceContext};
-use undb_sdk::{SiteSession, merged_writes};
+use undb_sdk::{Mutation, SiteSession, merged_writes};
 use undb_types::KeyRange;
 
 const GROUP_LEN_MAX: usize = 128;
@@ -44,6 +44,8 @@ pub struct Job {
     fields: Vec<(Bytes, bool)>,
     /// What it adds, if it is an increment.
     amount: i64,
+    /// What it writes, if it is a pipeline's plain puts.
+    puts: Vec<Mutation>,
     work: Work,
     created: Instant,
     /// The session of its connection, for when it runs in the task of a group.
@@ -60,6 +62,7 @@ impl Job {
             keys,
             fields: Vec::new(),
             amount: 0,
+            puts: Vec::new(),
             work,
             created: Instant::now(),
             sites: SiteSession::current(),
@@ -112,6 +115,12 @@ impl Job {
         Self { amount, ..self }.run_in(route).await
     }
 
+    /// Writes plain puts of several shards, in one transaction with those of other connections.
+    pub async fn put_across_shards(cx: Context, puts: Vec<Mutation>) -> Outcome {
+        let work: Work = Box::new(|_| Box::pin(std::future::ready(Err(Failure::INTERRUPTED))));
+        Self { puts, ..Self::new(cx, Vec::new(), work) }.run_in(Route::Pipelines).await
+    }
+
     /// Runs a job that only reads, without waiting for others.
     pub async fn read(self) -> Outcome {
         only(run_all(&[self], &Arc::default(), &mut Contender::reader(), u32::MAX).await)
@@ -127,8 +136,8 @@ impl Job {
     }
 
     /// Runs the job unless a watched record has changed, in which case the reply is a null array.
-    pub async fn run_watching(self, watched: Watched) -> Outcome {
-        only(run_all(&[self], &Arc::new(watched), &mut Contender::writer(), u32::MAX).await)
+    pub async fn run_watching(self, watched: Arc<Watched>) -> Outcome {
+        only(run_all(&[self], &watched, &mut Contender::writer(), u32::MAX).await)
     }
 }
 
@@ -207,10 +216,14 @@ async fn run_all(
 }
 
 /// Reads in few requests what the jobs would otherwise read one after the other.
-async fn prefetch(jobs: &[Job], staged: &Arc<Staged>) {
-    for values in [true, false] {
-        let keys = jobs.iter().flat_map(|job| &job.keys).filter(|(_, needs_value)| *needs_value == values);
-        staged.prefetch(keys.map(|(key, _)| top(key)).collect(), values).await;
+async fn prefetch(jobs: &[Job], staged: &Arc<Staged>, only_reads: bool) {
+    match jobs {
+        [job] => staged.prefetch(&job.keys, only_reads).await,
+        _ => {
+            staged
+                .prefetch(&jobs.iter().flat_map(|job| job.keys.clone()).collect::<Vec<_>>(), only_reads)
+                .await
+        }
     }
     // Jobs that name fields run in the lane of their key, so they all have the same key.
     let Some(job) = jobs.iter().find(|job| jobs.len() > 1 && !job.fields.is_empty()) else { return };
@@ -218,7 +231,7 @@ async fn prefetch(jobs: &[Job], staged: &Arc<Staged>) {
     let Ok(Item::Hash(hash, _)) = job.cx.inside(staged).item(&key).await else { return };
     for values in [true, false] {
         let names = jobs.iter().flat_map(|job| &job.fields).filter(|(_, needs_value)| *needs_value == values);
-        staged.prefetch(names.map(|(name, _)| hash.field(&key, name)).collect(), values).await;
+        staged.prefetch_records(names.map(|(name, _)| hash.field(&key, name)).collect(), values, false).await;
     }
 }
 
@@ -234,13 +247,16 @@ async fn attempt(
         staged.relax_probed_keys();
     }
     staged.allow_read_ahead((jobs.len() - 1) * READ_AHEAD_PAGES_PER_JOB);
+    prefetch(jobs, &staged, contender.only_reads()).await;
     let attempt = stage_and_commit(cx, jobs, staged.clone()).await;
     staged.remove_unused_copies().await;
     attempt
 }
 
 async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>) -> Attempt {
-    prefetch(jobs, &staged).await;
+    if let Some(failure) = staged.failure().filter(|failure| !is_refusal(failure)) {
+        return Attempt::Unreadable(vec![Err(failure); jobs.len()]);
+    }
     let conflict = || Attempt::Conflict(staged.hash_keys(), staged.checked_ranges());
     let mut wakers = Vec::new();
     let (mut outcomes, mut writers) = (Vec::with_capacity(jobs.len()), 0);

@@ -17,14 +17,14 @@ const SEARCH_BYTES: usize = 1 << 20;
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "lpush" -3 (1,1,1) Atomic [Pipelined] push; "rpush" -3 (1,1,1) Atomic [Pipelined] push;
+        "lpush" -3 (1,1,1) Atomic push; "rpush" -3 (1,1,1) Atomic push;
         "lpushx" -3 (1,1,1) Atomic push; "rpushx" -3 (1,1,1) Atomic push;
         "lpop" -2 (1,1,1) Atomic pop; "rpop" -2 (1,1,1) Atomic pop;
         "lmpop" -4 (0,0,0) Atomic [CountFirst] lmpop;
         "llen" 2 (1,1,1) Snapshot llen; "lrange" 4 (1,1,1) Snapshot lrange;
         "lindex" 3 (1,1,1) Snapshot lindex; "lpos" -3 (1,1,1) Snapshot lpos;
         "lset" 4 (1,1,1) Atomic lset; "linsert" 5 (1,1,1) Atomic linsert;
-        "lrem" 4 (1,1,1) Atomic [Pipelined Removes] lrem; "ltrim" 4 (1,1,1) Atomic [Pipelined Removes] ltrim;
+        "lrem" 4 (1,1,1) Atomic lrem; "ltrim" 4 (1,1,1) Atomic ltrim;
         "lmove" 5 (1,2,1) Atomic lmove; "rpoplpush" 3 (1,2,1) Atomic lmove;
         "blpop" -3 (1,-2,1) Blocks bpop; "brpop" -3 (1,-2,1) Blocks bpop;
         "blmpop" -5 (0,0,0) Blocks [CountSecond] blmpop;

@@ -5,6 +5,7 @@
 //! A command whose write depends on what it reads runs as an optimistic transaction; see `job`.
 
 mod absences;
+mod across_tables;
 mod args;
 mod bits;
 mod blocking;
@@ -24,6 +25,7 @@ mod model;
 mod number;
 mod orphans;
 mod overwrite;
+pub mod pipeline;
 mod positions;
 mod pubsub;
 mod script;
@@ -39,6 +41,7 @@ mod text;
 mod transaction;
 mod zset;
 
+pub use across_tables::exec_across_tables;
 pub use args::parse_integer;
 pub use contender::Contender;
 pub use dump::{Existing, restore_hash, restore_value};
@@ -49,12 +52,10 @@ pub use model::{FIRST_GENERATION_WRITTEN_AHEAD, FIRST_TYPED_KIND, Hash, KIND_HAS
 pub use model::{any_field, generation_in, is_field, is_paged_string, is_text, top, type_name};
 pub use overwrite::unless_hash;
 pub use script::Scripts;
-pub use set::plain_put;
-pub use string::get_each;
 pub use subcommands::{help_reply, subcommand, unknown_subcommand};
 pub use table::{Command, Flag, Mode, Run, command, commands};
 pub use text::whole;
-pub use transaction::{Queued, RunTable, exec, same_hash_key, same_slot, watch};
+pub use transaction::{Exec, Queued, RunTable, same_hash_key, same_slot, watch};
 
 use crate::bus::Bus;
 use crate::collection::{PageCache, unregister};
@@ -82,6 +83,7 @@ pub struct Collections {
     /// How DUMP encodes the stream entries on which servers disagree, if the proxy's configuration says so.
     pub dump_stream_encoding: std::sync::OnceLock<undb_rdb::StreamEncoding>,
     lanes: job::Lanes,
+    troubles: pipeline::Troubles,
     blocked: blocking::Blocked,
     shrunk_hashes: hash::ShrunkHashes,
     /// Held while fields without a header are entered in the collector's registry.

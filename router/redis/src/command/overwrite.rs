@@ -33,6 +33,14 @@ impl Context {
         self.overwrite_keys(&names(&mutations), &|| mutations.clone()).await
     }
 
+    /// Like `overwrite` for unconditional puts. Of several values of one key, the last one stays.
+    pub async fn put_in_order(&self, mut puts: Vec<Mutation>) -> Result<(), Failure> {
+        let (count, mut seen) = (puts.len(), foldhash::HashSet::default());
+        puts.reverse();
+        puts.retain(|put| seen.insert(put.key().hash.clone()));
+        undb_sdk::merged_writes(puts.len() < count, self.overwrite(puts)).await.map(drop)
+    }
+
     /// Like `overwrite`, for a caller that has the keys.
     pub async fn overwrite_keys(
         &self,
@@ -153,6 +161,6 @@ impl Context {
 impl Job {
     /// Runs the job in a transaction that no other job shares.
     pub async fn run_alone(self) -> super::Outcome {
-        self.run_watching(BTreeMap::new()).await
+        self.run_watching(Arc::default()).await
     }
 }

@@ -18,7 +18,7 @@ const ORDERED_LEN_MAX: usize = 512;
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "sadd" -3 (1,1,1) Atomic [Pipelined] sadd; "srem" -3 (1,1,1) Atomic [Pipelined Removes] srem;
+        "sadd" -3 (1,1,1) Atomic sadd; "srem" -3 (1,1,1) Atomic srem;
         "spop" -2 (1,1,1) Atomic spop; "smove" 4 (1,2,1) Atomic smove;
         "scard" 2 (1,1,1) Snapshot scard; "smembers" 2 (1,1,1) Snapshot smembers;
         "sismember" 3 (1,1,1) Snapshot sismember; "smismember" -3 (1,1,1) Snapshot smismember;

@@ -18,13 +18,13 @@ const TRIM_STEP: u64 = 100;
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "xadd" -5 (1,1,1) Atomic [Pipelined] xadd; "xdel" -3 (1,1,1) Atomic [Pipelined Removes] xdel;
+        "xadd" -5 (1,1,1) Atomic xadd; "xdel" -3 (1,1,1) Atomic xdel;
         "xtrim" -4 (1,1,1) Atomic xtrim;
         "xsetid" -3 (1,1,1) Atomic xsetid; "xlen" 2 (1,1,1) Snapshot xlen;
         "xrange" -4 (1,1,1) Snapshot xrange; "xrevrange" -4 (1,1,1) Snapshot xrange;
         "xread" -4 (0,0,0) Blocks [ReadOnly Streams] read::xread;
         "xreadgroup" -7 (0,0,0) Blocks [Streams] read::xread;
-        "xgroup" -2 (2,2,1) Atomic group::xgroup; "xack" -4 (1,1,1) Atomic [Pipelined Removes] group::xack;
+        "xgroup" -2 (2,2,1) Atomic group::xgroup; "xack" -4 (1,1,1) Atomic group::xack;
         "xpending" -3 (1,1,1) Snapshot group::xpending; "xclaim" -6 (1,1,1) Atomic group::xclaim;
         "xautoclaim" -6 (1,1,1) Atomic group::xautoclaim; "xinfo" -2 (2,2,1) Snapshot info::xinfo;
     }

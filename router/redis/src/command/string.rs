@@ -1,7 +1,7 @@
 //! Commands on strings.
 
 use super::args::{expire_in_future, integer, is};
-use super::model::{Item, is_paged_string, is_text, top};
+use super::model::{is_paged_string, is_text, top};
 use super::number::rewrite;
 use super::set::expiry_word;
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX, StringEditor, check_len};
@@ -17,29 +17,6 @@ use undb_types::LARGE_BATCH_LEN_MAX;
 /// GET key
 pub async fn get(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::maybe(cx.text(&args[1]).await?.map(|r| r.value)))
-}
-
-/// Runs the GETs that follow one another in a pipeline. Each has its own reply or error.
-pub async fn get_each(cx: Context, keys: &[Bytes]) -> Vec<Reply> {
-    let found = cx.keys.get_each(keys.iter().map(top).collect()).await;
-    let (mut replies, mut paged_bytes) = (Vec::with_capacity(keys.len()), 0);
-    for (key, found) in keys.iter().zip(found) {
-        let text = match found.and_then(Item::from_record) {
-            Ok(Item::Collection(record)) if is_paged_string(&record) => {
-                Box::pin(cx.paged_text(key, record)).await.and_then(|text| {
-                    let bytes = paged_bytes + text.as_ref().map_or(0, |text| text.value.len());
-                    cx.unwritten.grow_to(bytes)?;
-                    paged_bytes = bytes;
-                    Ok(text)
-                })
-            }
-            item => item.and_then(Item::text),
-        };
-        replies.push(
-            text.map_or_else(|failure| Reply::Error(failure.0), |text| Reply::maybe(text.map(|r| r.value))),
-        );
-    }
-    replies
 }
 
 /// MGET key [key ...]

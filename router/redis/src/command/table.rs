@@ -27,8 +27,7 @@ pub enum Mode {
     Reads,
     /// It changes something.
     Writes,
-    /// It writes, answers little, and needs to know at most whether there is a record: in a pipeline it may share a
-    /// request with its neighbours.
+    /// It writes, and needs to know at most whether there is a record.
     Sets,
     /// The same, but it needs the value that is there.
     Changes,
@@ -61,12 +60,6 @@ pub enum Flag {
     ReadOnly,
     /// It needs the value of its key's top record, which its mode does not imply.
     ReadsValue,
-    /// Its reply is small, so it may share a request with its neighbours in a pipeline, which its mode does not imply.
-    Pipelined,
-    /// Something may be gone once it is done.
-    Removes,
-    /// It removes its key unless its first argument after the key is positive.
-    SetsTtl,
     /// Its first argument is the number of keys that follow.
     CountFirst,
     /// Its second argument is the number of keys that follow.
@@ -123,6 +116,11 @@ impl Command {
     /// True when it changes something.
     pub fn writes(&self) -> bool {
         !matches!(self.mode, Mode::Reads | Mode::Snapshot) && !self.has(Flag::ReadOnly)
+    }
+
+    /// Returns true if it writes, or may change something other than the table, as SCRIPT LOAD does.
+    pub fn may_have_effect(&self) -> bool {
+        self.writes() || (self.keys.0 == 0 && self.mode == Mode::Reads)
     }
 
     /// Returns true if it may wait for another client.
@@ -230,21 +228,21 @@ pub fn commands() -> &'static [Command] {
             "watch" -2 (1,-1,1) Reads [NotQueued]; "unwatch" 1 (0,0,0) Reads;
 
             "get" 2 (1,1,1) Reads [Stale ReadsValue] string::get;
-            "mget" -2 (1,-1,1) Reads [Stale] string::mget;
+            "mget" -2 (1,-1,1) Reads [Stale ReadsValue] string::mget;
             "set" -3 (1,1,1) Sets set::set; "setnx" 3 (1,1,1) Sets set::setnx;
             "setex" 4 (1,1,1) Sets set::setex; "psetex" 4 (1,1,1) Sets set::psetex;
-            "getset" 3 (1,1,1) Writes set::getset; "mset" -3 (1,-1,2) Writes [Blind] set::mset;
+            "getset" 3 (1,1,1) Writes [ReadsValue] set::getset; "mset" -3 (1,-1,2) Writes [Blind] set::mset;
             "msetnx" -3 (1,-1,2) Writes set::msetnx;
             "getdel" 2 (1,1,1) Updates string::getdel; "getex" -2 (1,1,1) Updates string::getex;
             "append" 3 (1,1,1) Updates string::append; "strlen" 2 (1,1,1) Reads [Stale] string::strlen;
-            "getrange" 4 (1,1,1) Reads [Stale] string::getrange; "substr" 4 (1,1,1) Reads string::getrange;
+            "getrange" 4 (1,1,1) Reads [Stale ReadsValue] string::getrange; "substr" 4 (1,1,1) Reads [ReadsValue] string::getrange;
             "setrange" 4 (1,1,1) Updates string::setrange;
-            "getbit" 3 (1,1,1) Reads bits::getbit; "setbit" 4 (1,1,1) Updates bits::setbit;
+            "getbit" 3 (1,1,1) Reads [ReadsValue] bits::getbit; "setbit" 4 (1,1,1) Updates bits::setbit;
             "incr" 2 (1,1,1) Changes number::incr; "decr" 2 (1,1,1) Changes number::decr;
             "incrby" 3 (1,1,1) Changes number::incrby; "decrby" 3 (1,1,1) Changes number::decrby;
             "incrbyfloat" 3 (1,1,1) Updates number::incrbyfloat;
 
-            "del" -2 (1,-1,1) Sets [Removes] key::del; "unlink" -2 (1,-1,1) Sets [Removes] key::del;
+            "del" -2 (1,-1,1) Sets key::del; "unlink" -2 (1,-1,1) Sets key::del;
             "exists" -2 (1,-1,1) Reads [Stale] key::exists; "touch" -2 (1,-1,1) Reads key::exists;
             "type" 2 (1,1,1) Reads [Stale] key::kind; "object" -2 (2,2,1) Reads keyspace::object;
             "memory" -2 (2,2,1) Reads keyspace::memory;
@@ -252,10 +250,10 @@ pub fn commands() -> &'static [Command] {
             "copy" -3 (1,2,1) Atomic copy::copy;
             "sort" -2 (1,1,1) Atomic [Stores] super::sort::sort;
             "sort_ro" -2 (1,1,1) Snapshot super::sort::sort;
-            "expire" -3 (1,1,1) Changes [SetsTtl] key::expire;
-            "pexpire" -3 (1,1,1) Changes [SetsTtl] key::pexpire;
-            "expireat" -3 (1,1,1) Changes [Removes] key::expireat;
-            "pexpireat" -3 (1,1,1) Changes [Removes] key::pexpireat;
+            "expire" -3 (1,1,1) Changes key::expire;
+            "pexpire" -3 (1,1,1) Changes key::pexpire;
+            "expireat" -3 (1,1,1) Changes key::expireat;
+            "pexpireat" -3 (1,1,1) Changes key::pexpireat;
             "ttl" 2 (1,1,1) Reads [Stale] key::ttl; "pttl" 2 (1,1,1) Reads [Stale] key::pttl;
             "expiretime" 2 (1,1,1) Reads key::expiretime; "pexpiretime" 2 (1,1,1) Reads key::pexpiretime;
             "persist" 2 (1,1,1) Changes key::persist;
@@ -270,7 +268,7 @@ pub fn commands() -> &'static [Command] {
             "hsetnx" 4 (1,1,1) Changes hash::hsetnx; "hget" 3 (1,1,1) Reads [ReadsValue] hash::hget;
             "hmget" -3 (1,1,1) Reads [ReadsValue] hash::hmget;
             "hgetall" 2 (1,1,1) Reads [ReadsValue] hash::hgetall;
-            "hdel" -3 (1,1,1) Changes [Removes] hash::hdel;
+            "hdel" -3 (1,1,1) Changes hash::hdel;
             "hexists" 3 (1,1,1) Reads [ReadsValue] hash::hexists;
             "hlen" 2 (1,1,1) Reads [Stale ReadsValue] hash::hlen;
             "hstrlen" 3 (1,1,1) Reads [ReadsValue] hash::hstrlen;

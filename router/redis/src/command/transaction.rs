@@ -113,45 +113,81 @@ impl Context {
     }
 }
 
-/// EXEC: the answers of all commands, or nothing where something watched has changed.
-pub async fn exec(cx: Context, queued: Arc<Vec<Queued>>, mut watched: Watched, room: Arc<Room>) -> Outcome {
-    if !absences::resolve(&cx, &mut watched).await? {
-        return Ok(Reply::NullArray);
+/// EXEC with its commands. Its reply has their replies, or is null if something watched has changed.
+#[derive(Clone)]
+pub struct Exec {
+    queued: Arc<Vec<Queued>>,
+    pub(super) watched: Arc<Watched>,
+    room: Arc<Room>,
+}
+
+impl Exec {
+    /// The replies must fit into `room`.
+    pub fn new(queued: Vec<Queued>, watched: Watched, room: Arc<Room>) -> Self {
+        Self { queued: Arc::new(queued), watched: Arc::new(watched), room }
     }
-    let keys = queued.iter().flat_map(|command| match command {
-        Queued::Run(command, args) => command.keys_to_read(args),
-        Queued::Answer(_) => Vec::new(),
-    });
-    let keys = keys.collect();
-    let work = move |cx: Context| -> BoxFuture<'static, Outcome> {
-        let (queued, room) = (queued.clone(), room.clone());
-        Box::pin(async move {
-            let (mut answers, mut bytes) = (Vec::with_capacity(queued.len()), 0);
-            for command in queued.iter() {
-                let answer = match command {
-                    Queued::Answer(reply) => reply.clone(),
-                    // As in Redis, a command that fails does not stop the others.
-                    Queued::Run(command, args) => command
-                        .call(cx.clone(), args.clone())
-                        .await
-                        .unwrap_or_else(|failure| Reply::Error(failure.0)),
-                };
-                // One value may be asked for many times. Refused here, nothing has happened yet.
-                bytes += answer.bytes();
-                let fits = match bytes > ANSWER_BYTES_MAX {
-                    true => Err(Failure::too_much("a transaction")),
-                    false => room.check(bytes),
-                };
-                if let Err(failure) = fits {
-                    return Err(cx.transaction()?.fail(failure));
-                }
-                answers.push(answer);
-            }
-            Ok(Reply::Array(answers))
+
+    pub(super) fn commands(&self) -> impl Iterator<Item = (&'static Command, &[Bytes])> {
+        self.queued.iter().filter_map(|queued| match queued {
+            Queued::Run(command, args) => Some((*command, &args[..])),
+            Queued::Answer(_) => None,
         })
-    };
-    let job = Job::new(cx, keys, Box::new(work));
-    if watched.is_empty() { job.run().await } else { job.run_watching(watched).await }
+    }
+
+    pub(super) fn keys_to_read(&self) -> Vec<(Bytes, bool)> {
+        self.commands().flat_map(|(command, args)| command.keys_to_read(args)).collect()
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    pub(super) fn may_have_effect(&self) -> bool {
+        self.commands().any(|(command, _)| command.may_have_effect())
+    }
+
+    /// Runs the commands, inside the context's transaction if it has one. Nothing may be watched then.
+    pub(super) async fn run(mut self, cx: Context) -> Outcome {
+        if cx.is_staged() {
+            return self.stage(cx).await;
+        }
+        let cx = cx.at_primary_if(true);
+        if !absences::resolve(&cx, Arc::make_mut(&mut self.watched)).await? {
+            return Ok(Reply::NullArray);
+        }
+        let (watched, may_have_effect) = (self.watched.clone(), self.may_have_effect());
+        let job = Job::new(cx, self.keys_to_read(), Box::new(move |cx| Box::pin(self.clone().stage(cx))));
+        match () {
+            () if !watched.is_empty() => job.run_watching(watched).await,
+            () if may_have_effect => job.run().await,
+            () => job.read().await,
+        }
+    }
+
+    pub(super) async fn stage(self, cx: Context) -> Outcome {
+        let (mut answers, mut bytes) = (Vec::with_capacity(self.queued.len()), 0);
+        for command in self.queued.iter() {
+            let answer = match command {
+                Queued::Answer(reply) => reply.clone(),
+                // As in Redis, a command that fails does not stop the others.
+                Queued::Run(command, args) => command
+                    .call(cx.clone(), args.clone())
+                    .await
+                    .unwrap_or_else(|failure| Reply::Error(failure.0)),
+            };
+            // One value may be asked for many times. Refused here, nothing has happened yet.
+            bytes += answer.bytes();
+            let fits = match bytes > ANSWER_BYTES_MAX {
+                true => Err(Failure::too_much("a transaction")),
+                false => self.room.check(bytes),
+            };
+            if let Err(failure) = fits {
+                return Err(cx.transaction()?.fail(failure));
+            }
+            answers.push(answer);
+        }
+        Ok(Reply::Array(answers))
+    }
 }
 
 /// What must not change until EXEC for these keys to be as they are now.

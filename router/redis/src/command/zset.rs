@@ -22,8 +22,8 @@ const ENDS: [&str; 2] = ["MIN", "MAX"];
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "zadd" -4 (1,1,1) Atomic [Pipelined] zadd; "zincrby" 4 (1,1,1) Atomic [Pipelined] zincrby;
-        "zrem" -3 (1,1,1) Atomic [Pipelined Removes] zrem;
+        "zadd" -4 (1,1,1) Atomic zadd; "zincrby" 4 (1,1,1) Atomic zincrby;
+        "zrem" -3 (1,1,1) Atomic zrem;
         "zcard" 2 (1,1,1) Snapshot zcard; "zscore" 3 (1,1,1) Snapshot zscore;
         "zmscore" -3 (1,1,1) Snapshot zmscore;
         "zrank" 3 (1,1,1) Snapshot zrank; "zrevrank" 3 (1,1,1) Snapshot zrank;
@@ -40,7 +40,7 @@ pub fn commands() -> Vec<Command> {
         "zrangestore" -5 (1,2,1) Atomic range::zrangestore;
         "zcount" 4 (1,1,1) Snapshot range::zcount; "zlexcount" 4 (1,1,1) Snapshot range::zcount;
         "zremrangebyrank" 4 (1,1,1) Atomic range::zremrange;
-        "zremrangebyscore" 4 (1,1,1) Atomic [Pipelined Removes] range::zremrange;
+        "zremrangebyscore" 4 (1,1,1) Atomic range::zremrange;
         "zremrangebylex" 4 (1,1,1) Atomic range::zremrange;
 
         "zunion" -3 (0,0,0) Snapshot [CountFirst] combine::combine;

@@ -298,7 +298,7 @@ impl Staged {
             Ok(Some(checks)) => {
                 self.state.lock().copies.may_be_committed = true;
                 let batch: Batch = records.into_iter().map(may_overdraw).collect();
-                match self.table.write_atomic(batch, checks).await {
+                match self.write_commit(batch, checks).await {
                     // The batch may have been applied, so its pages must stay.
                     Err(failure) if !is_refusal(&failure) => return Err(failure),
                     outcome => outcome,

@@ -5,7 +5,6 @@ use crate::command::{Existing, Hash, HashFormat, command, restore_value};
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::tests::Client;
-use crate::writes::{Write, write_all};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -143,16 +142,7 @@ async fn a_proxy_that_has_never_seen_a_hash_removes_the_fields_that_it_overwrite
     {
         let mut client = Client::new(None);
         client.ask("HSET k f secret g secret").await;
-        let write = |line: &&str| {
-            let args: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-            Write::new(command(&args[0]).expect("a command"), args).ok()
-        };
-        match lines.iter().map(write).collect::<Option<Vec<Write>>>() {
-            Some(writes) => {
-                assert_eq!(write_all(context(&client), &writes).await, vec![Reply::OK; lines.len()])
-            }
-            None => assert_eq!(call(context(&client), lines[0]).await, Ok(Reply::OK)),
-        }
+        assert_eq!(client.pipeline(lines).await, vec!["+OK"; lines.len()]);
         assert_eq!((client.memory.len(), client.ask("GET k").await), (left, "$1 v".to_owned()), "{lines:?}");
     }
 }

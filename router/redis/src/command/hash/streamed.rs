@@ -287,7 +287,7 @@ impl HashCopy<'_> {
         watched.extend(self.witness.clone());
         watched.insert(top(self.key), version);
         self.is_switching = true;
-        let reply = cx.job(self.key, work).run_watching(watched).await?;
+        let reply = cx.job(self.key, work).run_watching(watched.into()).await?;
         self.is_switching = false;
         Ok(reply == Reply::OK)
     }

@@ -50,6 +50,8 @@ const MIXED_WAIT_MAX: Duration = Duration::from_millis(250);
 /// each other, so the number doubles whenever stopping has caused a conflict.
 const CALM_GROUPS_MIN: u16 = 4;
 const CALM_GROUPS_MAX: u16 = 128;
+/// A group takes no further job once it has this many keys.
+const GROUP_KEYS_MAX: usize = 1000;
 const CONTENDED_LANES_MAX: usize = 4096;
 
 /// Which jobs of a table and user share a lane.
@@ -61,6 +63,8 @@ pub(super) enum Route {
     Mixed,
     /// Plain puts of one key.
     Puts(Bytes),
+    /// Plain puts of several shards.
+    Pipelines,
     /// Increments of one key, and whether they are negative.
     Increments(Bytes, bool),
 }
@@ -139,7 +143,15 @@ impl Lanes {
         let mut state = self.0.lock();
         let Some(waiting) = state.running.get_mut(lane) else { return Default::default() };
         let len = match lane.1 {
-            Route::Named(_) | Route::Mixed => waiting.len().min(GROUP_LEN_MAX),
+            Route::Named(_) | Route::Mixed | Route::Pipelines => {
+                let mut keys = 0;
+                let has_room = |(job, _): &&Waiting| {
+                    let before = keys;
+                    keys += job.keys.len() + job.puts.len();
+                    before < GROUP_KEYS_MAX
+                };
+                waiting.iter().take(GROUP_LEN_MAX).take_while(has_room).count()
+            }
             Route::Puts(_) | Route::Increments(..) => waiting.len(),
         };
         waiting.drain(..len).unzip()
@@ -241,6 +253,7 @@ impl Occupied {
             Route::Puts(_) => (merge::puts(jobs).await, Some(self)),
             Route::Increments(key, _) => (merge::increments(key, jobs).await, Some(self)),
             // Boxed, so that a plain put does not carry a transaction's state around.
+            Route::Pipelines => Box::pin(self.unless_slow(merge::pipelines(jobs))).await,
             Route::Named(_) | Route::Mixed => Box::pin(self.transact(jobs, contender)).await,
         }
     }
@@ -248,21 +261,24 @@ impl Occupied {
     async fn transact(self, jobs: &[Job], contender: Option<Box<Contender>>) -> (Vec<Outcome>, Option<Self>) {
         let (collections, lane) = (self.collections.clone(), self.lane.clone());
         let is_mixed = lane.1 == Route::Mixed;
-        let mut group = std::pin::pin!(async {
+        let group = async {
             let mut contender = contender.map_or_else(Contender::writer, |contender| *contender);
             let conflicts_max = if is_mixed { CONFLICTS_IN_MIXED_LANE } else { u32::MAX };
             let outcomes = run_all(jobs, &Arc::default(), &mut contender, conflicts_max).await;
             collections.lanes.note(&lane, contender.has_met_others());
             outcomes
-        });
-        if is_mixed {
-            if let Ok(outcomes) = timeout(MIXED_WAIT_MAX, &mut group).await {
-                return (outcomes, Some(self));
-            }
-            drop(self);
-            return (group.await, None);
+        };
+        if is_mixed { self.unless_slow(group).await } else { (group.await, Some(self)) }
+    }
+
+    /// Runs a group of unrelated keys. If that takes long, the lane moves on without it.
+    async fn unless_slow(self, group: impl Future<Output = Vec<Outcome>>) -> (Vec<Outcome>, Option<Self>) {
+        let mut group = std::pin::pin!(group);
+        if let Ok(outcomes) = timeout(MIXED_WAIT_MAX, &mut group).await {
+            return (outcomes, Some(self));
         }
-        (group.await, Some(self))
+        drop(self);
+        (group.await, None)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::Failure;
 use crate::command::{Outcome, top};
 use crate::resp::Reply;
 use bytes::Bytes;
+use futures::future::join_all;
 use undb_sdk::{Batch, ErrorCode, Mutation, merged_writes};
 
 /// Returns true if the write was not applied, and another value or amount may be accepted. A quota or a full disk would
@@ -29,6 +30,25 @@ pub(super) async fn puts(jobs: &[Job]) -> Vec<Outcome> {
     }
     outcomes.reverse();
     outcomes
+}
+
+/// Writes the puts of several pipelines in one transaction. If that fails without effect, each pipeline tries its own.
+pub(super) async fn pipelines(jobs: &[Job]) -> Vec<Outcome> {
+    let write = |jobs: &[Job]| {
+        let (cx, puts) = (jobs[0].cx.clone(), jobs.iter().flat_map(|job| job.puts.iter().cloned()).collect());
+        async move { cx.put_in_order(puts).await.map(|()| Reply::OK) }
+    };
+    if jobs.is_empty() {
+        return Vec::new();
+    }
+    match write(jobs).await {
+        Err(failure)
+            if jobs.len() > 1 && !matches!(failure.1, ErrorCode::Ambiguous | ErrorCode::QuotaExceeded) =>
+        {
+            join_all(jobs.chunks(1).map(write)).await
+        }
+        outcome => vec![outcome; jobs.len()],
+    }
 }
 
 /// Adds amounts of one sign. If their sum is refused, each is added separately, so that only the right commands fail.
