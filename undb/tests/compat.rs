@@ -1,6 +1,7 @@
 //! The data of every release opens whole (compat/README.md).
 
 mod files;
+mod hashes;
 mod level_4;
 mod processes;
 
@@ -154,7 +155,9 @@ fn assert_same_records(cluster: &Endpoints, release: &str, fixture: &Path, ignor
         // The engine sled keeps no snapshots, and nothing writes meanwhile.
         let scan = cluster.run(&["kv", "scan", "--json", "--allow-inconsistent", "--table", &table]);
         assert_eq!(scan.code, 0, "table {table} of {release}: {}", scan.stderr);
-        let mut found = records(&scan.text());
+        hashes::assert_same_hashes(cluster, &table, &expected);
+        let mut found = hashes::without_old_hashes(&expected, records(&scan.text()));
+        let expected = hashes::without_old_hashes(&expected, expected.clone());
         found.iter_mut().zip(&expected).for_each(|(found, old)| undo_catalog_migration(found, old));
         assert_eq!(found, expected, "table {table} of {release}");
     }

@@ -29,6 +29,7 @@ pub mod recover;
 pub mod redis_busy;
 pub mod redis_diff;
 pub mod redis_jobs;
+mod redis_order;
 mod redis_parts;
 pub mod redis_suite;
 pub mod sdks;

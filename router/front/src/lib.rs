@@ -1,14 +1,16 @@
 //! What every proxy has between its clients and the SDK, whichever protocol it speaks.
 //!
 //! **What it does.** Finds the cluster; says whose a secret is, and what that user may do now; counts the memory
-//! that is held for clients.
-//! **What it never does.** Speaks a client's protocol; reads or writes a table.
+//! that is held for clients; sweeps the tables whose records must be converted.
+//! **What it never does.** Speaks a client's protocol; knows a data model.
 
+mod conversions;
 mod error;
 mod memory;
 mod sites;
 mod users;
 
+pub use conversions::{Converted, Converter, convert_tables};
 pub use error::{Refusal, StartError};
 pub use memory::{MemoryPool, Reservation};
 pub use sites::OtherSite;

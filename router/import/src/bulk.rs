@@ -37,7 +37,7 @@ use undb_sdk::{
 use undb_spec::{QuotaSpec, TableSpec};
 use undb_terminal::bytes_text::{counted, size};
 use undb_terminal::progress::Progress;
-use undb_types::{BATCH_LEN_MAX, decode_key, redis_kind};
+use undb_types::{BATCH_LEN_MAX, FORMAT_LEVEL, decode_key, redis_kind};
 
 const SORT_MEMORY_BYTES: usize = 128 << 20;
 /// Between the clock of a shard and the time that routers say.
@@ -77,7 +77,16 @@ impl Bulk {
         ledger: &mut Ledger,
         progress: &Progress,
     ) -> Outcome<()> {
-        let sorter = self.sort(source, table, ledger, progress).await?;
+        let (sorter, has_old_hashes) = self.sort(source, table, ledger, progress).await?;
+        let loaded = self.load_sorted(sorter, table, progress).await;
+        if has_old_hashes && table.format_level() >= FORMAT_LEVEL {
+            // Even a load that has failed may have left some.
+            table.restart_conversion().await?;
+        }
+        loaded
+    }
+
+    async fn load_sorted(&self, sorter: Sorter, table: &Table, progress: &Progress) -> Outcome<()> {
         let added_bytes = sorter.added_bytes();
         let sorted = sorter.finish().map_err(|e| self.failed(&e))?;
         self.check_shards(table, &sorted).await?;
@@ -146,12 +155,12 @@ impl Bulk {
         table: &Table,
         ledger: &mut Ledger,
         progress: &Progress,
-    ) -> Outcome<Sorter> {
+    ) -> Outcome<(Sorter, bool)> {
         let shard_starts = table.shard_ranges().into_iter().map(|range| range.start).collect();
         let mut sorter = Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES, shard_starts);
         let (keys, mut batches) = (table.partitioning(), source.batches());
         let may_have_ttl = self.ttl.is_some() || self.spec.as_ref().is_none_or(|spec| spec.ttl_seconds != 0);
-        let mut expiring_fields = None;
+        let (mut expiring_fields, mut has_old_hashes) = (None, false);
         while let Some(batch) = batches.recv().await {
             let mut batch = batch?;
             let expired = remove_expired(table, &mut batch.rows).await;
@@ -162,6 +171,16 @@ impl Bulk {
                 )));
             }
             for mut row in batch.rows {
+                has_old_hashes |= redis_kind::is_hash_header(row.options.kind, &row.value);
+                if row.value.first() == Some(&redis_kind::RUNS_VERSION)
+                    && table.format_level() < FORMAT_LEVEL
+                    && undb_redis::is_redis_top(&row.key, row.options.kind, &row.value)
+                {
+                    return Err(Failure::invalid(format!(
+                        "the input has Redis values of format level {FORMAT_LEVEL}; nothing was loaded. Finalize the upgrade of \
+                         this cluster, or export the source as an RDB file"
+                    )));
+                }
                 if may_have_ttl {
                     spare_field(&mut row, &mut expiring_fields);
                 }
@@ -175,7 +194,7 @@ impl Bulk {
             ledger.record(Done { seq, row_count, rejected: batch.rejected, expired, file, end })?;
             progress.at(end.offset, ledger.state().rows, 0);
         }
-        Ok(sorter)
+        Ok((sorter, has_old_hashes))
     }
 
     /// The shard of `key`, whose rows begin with that key; leaves `sorted` behind those that it has now.

@@ -46,7 +46,6 @@ mod window;
 
 pub use failure::{Cause, Failure, FailureKind, Outcome};
 pub use reader::bytes::read_document;
-pub use redis_values::remove_unused_fields;
 
 use checkpoint::{Checkpoint, Print};
 use flags::FormatFlags;

@@ -4,7 +4,6 @@
 use super::expired::remove_expired;
 use super::ledger::{Done, Ledger};
 use super::redis_values;
-use super::redis_values::remove_unused_fields;
 use super::row::{Rejected, Row};
 use super::source::{Batch, Source};
 use super::stall::Stall;
@@ -139,12 +138,10 @@ async fn write(
     let expired = remove_expired(table, &mut batch.rows).await;
     let mut left = last_of_each_key(batch.rows);
     let mut rejected = batch.rejected;
-    let mut hashes = Vec::new();
     if let Some(importer) = importer {
         let values;
         (left, values) = redis_values::separate(left);
         rejected.extend(redis_values::write_all(importer, values, writing).await?);
-        hashes = redis_values::overwritten_hashes(table, &left).await;
     }
     let started = Instant::now();
     let mut met = Met::Quiet;
@@ -185,9 +182,6 @@ async fn write(
         trouble.replace(Some(error));
         left = again;
         tokio::time::sleep(backoff.next_delay()).await;
-    }
-    if let Some(importer) = importer {
-        futures::future::join_all(hashes.iter().map(|key| remove_unused_fields(importer, key))).await;
     }
     rejected.sort_by_key(|r| r.line);
     let Batch { seq, row_count, file, end, .. } = batch;

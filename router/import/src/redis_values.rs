@@ -10,9 +10,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use undb_redis::{Importer, RedisPart, client_key, is_redis_top};
 use undb_runtime::Backoff;
-use undb_sdk::{ErrorCode, Expiry, Key, Record, Table};
+use undb_sdk::{ErrorCode, Expiry, Key, Record};
 use undb_terminal::bytes_text::shown_key;
-use undb_terminal::output;
 use undb_types::redis_kind;
 
 const CONCURRENT_VALUES_MAX: usize = 64;
@@ -58,28 +57,6 @@ pub fn separate(rows: Vec<Row>) -> (Vec<Row>, Vec<RedisValue>) {
         plain.iter().for_each(|row| drop(values.remove(&row.key)));
     }
     (plain, values.into_values().collect())
-}
-
-/// Returns the keys of the rows that will overwrite a hash. A failed read is ignored, because a user may have only the right to
-/// write, and because Redis clients never see the fields that then remain.
-pub async fn overwritten_hashes(table: &Table, rows: &[Row]) -> Vec<Key> {
-    let keys = rows.iter().map(|row| row.key.clone());
-    let keys: Vec<Key> = keys.filter(|key| client_key(key.clone()).sort.is_empty()).collect();
-    let found = table.meta_many(keys.clone()).await.unwrap_or_default();
-    let is_hash = |record: Record| redis_kind::type_name(record.kind) == Some("hash");
-    keys.into_iter().zip(found).filter_map(|(key, record)| is_hash(record?).then_some(key)).collect()
-}
-
-/// Removes the fields of the hash that a write may have replaced or deleted. The write has succeeded, so a failure is a warning.
-pub async fn remove_unused_fields(importer: &Importer, stored: &Key) {
-    let key = client_key(stored.clone());
-    match importer.remove_unused_fields(stored).await {
-        Err(error) if error.code != ErrorCode::PermissionDenied => output::note(format_args!(
-            "warning: if `{}` was a Redis hash, its fields may still take up space: {error}",
-            shown_key(&key.hash, &key.sort)
-        )),
-        _ => {}
-    }
 }
 
 /// Writes the values, and returns the rows of those that were refused.

@@ -25,6 +25,7 @@ mod compare;
 mod config;
 mod error;
 mod fork;
+mod formats;
 mod ledger;
 mod lost;
 mod peer;

@@ -97,6 +97,7 @@ impl Peer {
         let own = linked.state(table);
         let request = v1::GreetRequest { call: Some(self.call.clone()), state: Some(own.clone()), ..request };
         let mut state = self.answer(within, self.client().greet(request)).await?;
+        crate::formats::check_site(linked, &state)?;
         let (record, ours) = (state.link.take().unwrap_or_default(), &linked.record);
         let why = if state.partitioning != own.partitioning {
             "its table has another type of partitioning; create it anew with the same `spec.partitioning.type`"

@@ -149,7 +149,9 @@ impl Service {
         mut linked: Arc<Linked>,
         request: v1::GreetRequest,
     ) -> Result<v1::SiteState> {
-        let other = request.state.and_then(|state| state.link).unwrap_or_default();
+        let other = request.state.unwrap_or_default();
+        crate::formats::check_site(&linked, &other)?;
+        let other = other.link.unwrap_or_default();
         linked = self.site.hear(linked, &other).await?;
         let table = self.site.table(&linked).await?;
         let mut state = linked.state(&table);

@@ -1,6 +1,7 @@
 //! This site's links, as cluster control reports them, and the steps that are recorded there.
 
 use crate::channels::Channels;
+use crate::formats::Format;
 use crate::staging::StagingBudget;
 use crate::{Error, Result, worker};
 use parking_lot::Mutex;
@@ -35,6 +36,7 @@ pub(crate) struct Linked {
     pub report: Option<v1::LinkReport>,
     /// Whether the table's stores encrypt their files, if cluster control has said so.
     pub is_encrypted: Option<bool>,
+    pub format: Format,
 }
 
 impl Linked {
@@ -49,7 +51,13 @@ impl Linked {
             },
         };
         let is_encrypted = table.is_encrypted.or(known.and_then(|known| known.is_encrypted));
+        let format = Format {
+            cluster_level: table.cluster_level,
+            level: table.format_level,
+            awaits_sweep: table.awaits_sweep,
+        };
         Some(Self {
+            format,
             table_id: table.table_id,
             revision: table.revision,
             record,
@@ -134,6 +142,7 @@ impl Linked {
             splits_blocked: table.splits_blocked(),
             is_encrypted: self.is_encrypted,
             allows_unencrypted: self.spec.allow_unencrypted,
+            cluster_level: self.format.cluster_level,
             ..Default::default()
         }
     }
@@ -262,6 +271,14 @@ impl Site {
                 revision,
                 link,
                 report: linked.report.clone(),
+                cluster_level: linked.format.cluster_level,
+                // A table that begins to be filled by another site forgets its format.
+                format_level: if linked.record.stage() == LinkStage::Pending {
+                    0
+                } else {
+                    linked.format.level
+                },
+                awaits_sweep: linked.format.awaits_sweep,
                 ..Default::default()
             },
             Some(linked),
@@ -382,6 +399,7 @@ mod tests {
             spec: Default::default(),
             report: None,
             is_encrypted: None,
+            format: Format::default(),
         }
     }
 

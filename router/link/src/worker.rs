@@ -4,7 +4,7 @@ use crate::ledger::table_marks;
 use crate::pull::{Inbound, explain};
 use crate::remote::Remote;
 use crate::site::{Linked, Site, now_ms};
-use crate::{Result, bookmarks, rejoin, steps};
+use crate::{Result, bookmarks, formats, rejoin, steps};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,8 @@ struct Knowledge {
     is_loaded: bool,
     /// Why this active site cannot rejoin without a repair.
     obstacle: Option<String>,
+    /// Since when the table is known to have the latest format level.
+    converting_since: Option<Instant>,
 }
 
 struct Worker {
@@ -156,9 +158,12 @@ impl Worker {
         if let Err(error) = self.load(linked, &table).await {
             self.known.remotes.iter().for_each(|remote| remote.progress().failure = explain(&error));
         }
-        let Knowledge { inbound, remotes, obstacle, .. } = &mut self.known;
+        let Knowledge { inbound, remotes, obstacle, converting_since, .. } = &mut self.known;
         for remote in remotes.iter_mut() {
             remote.keep_stream(&self.site, linked, &self.link, &table);
+        }
+        if let Err(error) = formats::advance(linked, &table, remotes, converting_since).await {
+            tracing::debug!(table = linked.spec.table, %error, "failed to record a step of a conversion; retrying later");
         }
         if linked.record.stage() == LinkStage::NeedsRepair {
             if obstacle.is_none() {

@@ -8,7 +8,7 @@
 
 use crate::Failure;
 use crate::idempotent::{self, WriteError};
-use crate::records::guard_commit;
+use crate::records::guarded;
 use crate::server::Shared;
 use crate::users::Who;
 use prost::Message;
@@ -149,23 +149,18 @@ impl<'a> Committer<'a> {
             }
             None => None,
         };
-        let mut replaced = Vec::new();
         for access in &mut self.tables {
-            replaced.extend(Box::pin(guard_commit(self.shared, &access.table, &mut access.mutations)).await?);
+            access.mutations = std::mem::take(&mut access.mutations).into_iter().map(guarded).collect();
         }
         let commit = self.take_commit().began_ms(began_ms);
         let commit = if with_results { commit.with_results() } else { commit };
-        let outcome = match once {
+        match once {
             Some((key, id, table)) => {
                 idempotent::with_key(self.shared, &table, key, Box::pin(commit.run_once(id, key.link_term)))
                     .await
             }
             None => Box::pin(commit.run()).await.map_err(WriteError::from),
-        };
-        for hashes in replaced {
-            Box::pin(hashes.remove_fields()).await;
         }
-        outcome
     }
 
     /// Returns the commit, with its writes in the order of the request.

@@ -13,7 +13,6 @@
 //! tell a new key from one that it has forgotten, and refuse the second instead of applying it twice.
 
 use crate::Failure;
-use crate::records::{ReplacedHashes, guarded};
 use crate::server::Shared;
 use crate::users::Who;
 use prost::Message;
@@ -71,27 +70,7 @@ pub async fn write(
         Some(key) => Some((key, id_of(who, key, digest(mutations.iter().cloned().collect())?)?)),
         None => None,
     };
-    let batch = guarded(&mutations).unwrap_or_else(|| mutations.iter().cloned().collect());
-    let written = send(shared, table, batch, once).await;
-    if !matches!(&written, Err(WriteError::Failed(error, _)) if error.code() == ErrorCode::WrongKind) {
-        return written;
-    }
-    let Some(replaced) = Box::pin(ReplacedHashes::register(shared, table, &mutations)).await? else {
-        return written;
-    };
-    // The shard remembers the refusal under the first id, so every retry arrives here, and uses the same second id.
-    let once = once.map(|(key, id)| (key, RequestId { seq: id.seq ^ 1, ..id }));
-    let written = Box::pin(send(shared, table, mutations.into_iter().collect(), once)).await;
-    Box::pin(replaced.remove_fields()).await;
-    written
-}
-
-async fn send(
-    shared: &Shared,
-    table: &Table,
-    batch: Batch,
-    once: Option<(&IdempotencyKey, RequestId)>,
-) -> Result<WriteOutcome, WriteError> {
+    let batch: Batch = mutations.into_iter().collect();
     let Some((key, id)) = once else { return Ok(table.write(batch).await?) };
     with_key(shared, table, key, table.write_once(batch, id, key.link_term)).await
 }

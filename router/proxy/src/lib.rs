@@ -25,6 +25,7 @@ mod clients;
 mod commit;
 mod config;
 mod connection;
+mod conversions;
 mod gateway;
 mod http;
 mod idempotent;
@@ -122,7 +123,7 @@ pub fn start(
         let room = room::Room::new(undb_runtime::memory_bytes());
         let relays = bus::Connector::cluster(client.clone());
         let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client.clone()));
-        let shared = Arc::new(shared.behind(door).with_relays(relays).with_client(client));
+        let shared = Arc::new(shared.behind(door).with_relays(relays).with_client(client.clone()));
         if let Some(encoding) = config.dump_stream_encoding {
             shared.collections.dump_stream_encoding.get_or_init(|| encoding.into());
         }
@@ -134,6 +135,8 @@ pub fn start(
         }
         tasks.spawn("proxy collector", shared.collector.clone().run(shutdown.clone()));
         tasks.spawn_until_end("proxy tables", shared.clone().watch_listed_tables());
+        let conversions = undb_front::convert_tables(client, conversions::converter(shared.clone()));
+        tasks.spawn_until_end("proxy conversions", conversions);
         let router = http::router(shared.clone(), admin::probes(readiness.clone()));
         if let Some(grpc) = grpc {
             let access = gateway::AccessService::new(&config);

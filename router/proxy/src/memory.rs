@@ -16,7 +16,9 @@ use undb_proto::v1::{self, mutation::Op};
 use undb_sdk::{
     Batch, Change, Check, ErrorCode, Key, Mutation, Partitioning, Record, TurnExtent, TurnMode, WriteOutcome,
 };
-use undb_types::{KeyPrefixes, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key};
+use undb_types::{
+    KeyPrefixes, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key, redis_kind,
+};
 
 #[derive(Default)]
 pub struct Memory {
@@ -53,6 +55,10 @@ pub struct Memory {
     pub keeps_snapshots: AtomicBool,
     /// What its long turns leave out, as they would for a user with few rights.
     pub long_turns_omit_keys: AtomicBool,
+    /// Writers must use the stored forms of level 5.
+    pub is_at_level_5: AtomicBool,
+    /// The bytes of all values that were put.
+    pub written_bytes: AtomicUsize,
     is_snapshot: bool,
     turns: turns::Locks,
     marks: Mutex<BTreeMap<Bytes, u32>>,
@@ -143,6 +149,20 @@ impl Memory {
             }
             let (new, number) = changed(op, old.as_ref(), version, self.now_ms.load(Ordering::Relaxed))?;
             changes.push(Change { version, existed: old.is_some(), previous: None, number });
+            let is_put = new.as_ref().is_some_and(|new| new.version == version);
+            self.written_bytes
+                .fetch_add(new.iter().filter(|_| is_put).map(|new| new.value.len()).sum(), Ordering::Relaxed);
+            // Like a store, it removes the fields of an unregistered hash whose header is replaced.
+            let fields = |record: &Record| redis_kind::parts_prefix(record.kind, &record.value);
+            if let Some(old) = old.filter(|old| old.kind == redis_kind::HASH && old.value.len() == 17)
+                && let Some(prefix) =
+                    fields(&old).filter(|prefix| new.as_ref().and_then(fields).as_ref() != Some(prefix))
+            {
+                let prefix = [&m.key[..], &prefix].concat();
+                writes.extend(
+                    state.1.keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.clone(), None)),
+                );
+            }
             writes.push((m.key, new));
         }
         state.0 = version;
@@ -244,6 +264,10 @@ impl Memory {
 impl Keyspace for Memory {
     fn now_ms(&self) -> Option<u64> {
         Some(self.now_ms.load(Ordering::Relaxed)).filter(|now_ms| *now_ms != 0)
+    }
+
+    fn format_level(&self) -> u32 {
+        if self.is_at_level_5.load(Ordering::Relaxed) { 0 } else { undb_types::FORMAT_LEVEL }
     }
 
     fn marks(&self, keys: Vec<Key>, action: Marks) -> Answer<'_, Vec<u32>> {

@@ -1,7 +1,6 @@
 //! The commands over a table in memory: what goes in and out of a connection, as text.
 
 use crate::bus::Connector;
-use crate::command::Collections;
 use crate::keyspace::Keyspace;
 use crate::layout::Tagged;
 use crate::memory::Memory;
@@ -30,20 +29,12 @@ pub struct Client {
     pub memory: Arc<Memory>,
 }
 
-/// Returns what the commands of the CLI share if its user may not write the collector's registry.
-fn without_registry() -> Arc<Collections> {
-    let mut collections = Collections::default();
-    (collections.is_import, collections.may_register) = (true, false.into());
-    Arc::new(collections)
-}
-
 impl Client {
-    /// Returns a client whose large hashes keep the format of small ones.
-    fn without_registry() -> Self {
-        let Self { session, mut shared, memory } = Self::new(None);
-        drop(session);
-        Arc::get_mut(&mut shared).expect("no session is left").resources.collections = without_registry();
-        Self { session: Session::new(shared.clone(), 1), shared, memory }
+    /// Returns a client of a table whose upgrade is not finalized, so that hashes have the old form.
+    fn at_level_5() -> Self {
+        let client = Self::new(None);
+        client.memory.is_at_level_5.store(true, Ordering::Relaxed);
+        client
     }
 
     pub fn new(token: Option<&str>) -> Self {

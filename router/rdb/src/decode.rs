@@ -32,7 +32,7 @@ const STREAM_3: u8 = 21;
 /// Redis and Valkey give different meanings to the types from this one on.
 const FIRST_DIVERGING: u8 = 22;
 const VALKEY_HASH_WITH_TTLS: u8 = 22;
-const HASH_WITH_TTLS: u8 = 24;
+pub const HASH_WITH_TTLS: u8 = 24;
 const HASH_LISTPACK_WITH_TTLS: u8 = 25;
 const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
@@ -112,12 +112,7 @@ pub fn value<R: Read>(input: &mut Input<R>, kind: u8) -> Result<Decoded, Error> 
         HASH_ZIPMAP => Value::Hash(pairs(input, Container::Zipmap)?),
         HASH_ZIPLIST => Value::Hash(pairs(input, Container::Ziplist)?),
         HASH_LISTPACK => Value::Hash(pairs(input, Container::Listpack)?),
-        VALKEY_HASH_WITH_TTLS | HASH_WITH_TTLS | HASH_LISTPACK_WITH_TTLS => {
-            match hash_with_ttls(input, kind)? {
-                Some(fields) => Value::Hash(fields),
-                None => return Ok(Err(Unsupported::FieldTtl)),
-            }
-        }
+        VALKEY_HASH_WITH_TTLS | HASH_WITH_TTLS | HASH_LISTPACK_WITH_TTLS => hash_with_ttls(input, kind)?,
         STREAM_1 => Value::Stream(stream::read(input, 1)?),
         STREAM_2 => Value::Stream(stream::read(input, 2)?),
         STREAM_3 => Value::Stream(stream::read(input, 3)?),
@@ -166,6 +161,7 @@ fn normalize(mut value: Value) -> Result<Value, &'static str> {
         Value::String(_) | Value::List(_) | Value::Stream(_) => true,
         Value::Set(members) => sort_distinct(members, |member| member),
         Value::Hash(fields) => sort_distinct(fields, |(field, _)| field),
+        Value::ExpiringHash(fields) => sort_distinct(fields, |(field, ..)| field),
         Value::SortedSet(members) => {
             if members.iter().any(|(_, score)| score.is_nan()) {
                 return Err("a score is not a number");
@@ -235,26 +231,33 @@ fn packed_sorted_set(input: &mut Input<impl Read>, container: Container) -> Resu
     Ok(Value::SortedSet(members.collect()))
 }
 
-/// Reads a hash in an encoding that allows a TTL for each field. Returns `None` if a field has one.
-fn hash_with_ttls(input: &mut Input<impl Read>, kind: u8) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
-    if kind != VALKEY_HASH_WITH_TTLS {
-        let _earliest_expiry = input.time_ms()?;
-    }
-    let mut has_ttl = false;
-    let fields = if kind == HASH_LISTPACK_WITH_TTLS {
+/// Reads a hash in an encoding that allows a TTL for each field.
+fn hash_with_ttls(input: &mut Input<impl Read>, kind: u8) -> Result<Value, Error> {
+    let earliest_ms = if kind == VALKEY_HASH_WITH_TTLS { 0 } else { input.time_ms()? };
+    let fields: Vec<(Bytes, Bytes, u64)> = if kind == HASH_LISTPACK_WITH_TTLS {
         let strings = strings(input, Container::Listpack)?;
-        let (triples, []) = strings.as_chunks::<3>() else {
-            return Err(input.corrupt("a field of a hash lacks its value or its TTL"));
+        let (triples, rest) = strings.as_chunks::<3>();
+        let field = |[name, value, at_ms]: &[Bytes; 3]| {
+            Some((name.clone(), value.clone(), str::from_utf8(at_ms).ok()?.parse().ok()?))
         };
-        has_ttl = triples.iter().any(|[_, _, ttl]| ttl != "0");
-        triples.iter().map(|[field, value, _]| (field.clone(), value.clone())).collect()
+        let fields = triples.iter().map(field).collect::<Option<_>>().filter(|_| rest.is_empty());
+        fields.ok_or_else(|| input.corrupt("a field of a hash lacks its value or its TTL"))?
     } else {
         input.sequence(|input| {
-            has_ttl |= kind == HASH_WITH_TTLS && input.length()? != 0;
-            let field = (input.string()?, input.string()?);
-            has_ttl |= kind == VALKEY_HASH_WITH_TTLS && i64::from_le_bytes(input.array()?) != -1;
-            Ok(field)
+            // Redis counts from the earliest expiry, which is 1.
+            let offset = if kind == HASH_WITH_TTLS { input.length()? } else { 0 };
+            let (name, value) = (input.string()?, input.string()?);
+            let at_ms = match kind {
+                HASH_WITH_TTLS => {
+                    offset.checked_sub(1).map_or(0, |offset| earliest_ms.saturating_add(offset))
+                }
+                _ => u64::try_from(i64::from_le_bytes(input.array()?)).map_or(0, |at_ms| at_ms.max(1)),
+            };
+            Ok((name, value, at_ms))
         })?
     };
-    Ok((!has_ttl).then_some(fields))
+    if fields.iter().any(|(.., at_ms)| *at_ms != 0) {
+        return Ok(Value::ExpiringHash(fields));
+    }
+    Ok(Value::Hash(fields.into_iter().map(|(name, value, _)| (name, value)).collect()))
 }

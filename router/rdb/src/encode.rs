@@ -1,6 +1,7 @@
-//! Encodes one value in the simplest form that Redis 7.0 loads. Redis chooses its compact encodings itself.
+//! Encodes one value in the simplest form that Redis 7.0 loads. Redis chooses its compact encodings itself. A hash whose
+//! fields expire needs Redis 7.4.
 
-use crate::decode::{HASH, LIST, SET, SORTED_SET, STREAM_2, STRING};
+use crate::decode::{HASH, HASH_WITH_TTLS, LIST, SET, SORTED_SET, STREAM_2, STRING};
 use crate::packed::END;
 use crate::stream_encoding::StreamEncoding;
 use crate::value::{Group, Pending, Stream, StreamEntry, StreamId, Value};
@@ -14,7 +15,7 @@ pub fn value(value: &Value, encoding: StreamEncoding) -> Vec<u8> {
     let mut out = Output(vec![type_byte(value)]);
     match value {
         Value::String(string) => out.string(string),
-        _ => out.length(element_count(value)).elements(value, encoding),
+        _ => out.count(value, element_count(value)).elements(value, encoding),
     };
     if let Value::Stream(stream) = value {
         let first_id = stream.entries.first().map(|first| first.id).unwrap_or_default();
@@ -30,6 +31,7 @@ pub fn type_byte(value: &Value) -> u8 {
         Value::Set(_) => SET,
         Value::SortedSet(_) => SORTED_SET,
         Value::Hash(_) => HASH,
+        Value::ExpiringHash(_) => HASH_WITH_TTLS,
         Value::Stream(_) => STREAM_2,
     }
 }
@@ -41,6 +43,7 @@ pub fn element_count(value: &Value) -> u64 {
         Value::List(elements) | Value::Set(elements) => elements.len(),
         Value::SortedSet(members) => members.len(),
         Value::Hash(fields) => fields.len(),
+        Value::ExpiringHash(fields) => fields.len(),
         Value::Stream(stream) => nodes(&stream.entries).len(),
     };
     count as u64
@@ -61,6 +64,15 @@ impl Output {
             0x4000..=0xffff_ffff => self.raw(&[0x80]).raw(&(length as u32).to_be_bytes()),
             _ => self.raw(&[0x81]).raw(&length.to_be_bytes()),
         }
+    }
+
+    /// Appends what precedes the elements of a value.
+    pub fn count(&mut self, value: &Value, count: u64) -> &mut Self {
+        if matches!(value, Value::ExpiringHash(_)) {
+            // With this as the earliest expiry, each field has its own time as its offset.
+            self.raw(&1_u64.to_le_bytes());
+        }
+        self.length(count)
     }
 
     pub fn string(&mut self, string: &[u8]) -> &mut Self {
@@ -96,6 +108,9 @@ impl Output {
             Value::Hash(fields) => {
                 fields.iter().fold(self, |out, (field, value)| out.string(field).string(value))
             }
+            Value::ExpiringHash(fields) => fields
+                .iter()
+                .fold(self, |out, (field, value, at_ms)| out.length(*at_ms).string(field).string(value)),
             Value::Stream(stream) => nodes(&stream.entries).into_iter().fold(self, |out, node| {
                 out.length(16).raw(&node[0].id.to_bytes()).string(&node_listpack(node, encoding))
             }),

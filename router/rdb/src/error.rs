@@ -59,7 +59,4 @@ pub enum Unsupported {
     /// A library that was loaded with FUNCTION LOAD.
     #[error("function libraries are not supported; use scripts with EVAL instead")]
     Function,
-    /// A hash in which some fields expire.
-    #[error("hash fields with their own TTL are not supported; remove the TTLs with HPERSIST")]
-    FieldTtl,
 }

@@ -9,6 +9,8 @@ use crate::value::Value;
 
 /// The version of Redis 7.0. Later versions of Redis and Valkey accept it too.
 const WRITTEN_VERSION: u16 = 10;
+/// The version of Redis 7.4, which a hash with expiring fields needs.
+const FIELD_EXPIRY_VERSION: u16 = 12;
 
 /// Decodes the reply of DUMP. A value that needs more than `value_bytes_max` of memory is an error.
 ///
@@ -43,7 +45,9 @@ pub fn encode_payload(value: &Value) -> Vec<u8> {
 /// Encodes a value for RESTORE on a server that uses this encoding of streams.
 pub fn encode_payload_with(value: &Value, encoding: StreamEncoding) -> Vec<u8> {
     let mut payload = encode::value(value, encoding);
-    payload.extend(WRITTEN_VERSION.to_le_bytes());
+    let version =
+        if matches!(value, Value::ExpiringHash(_)) { FIELD_EXPIRY_VERSION } else { WRITTEN_VERSION };
+    payload.extend(version.to_le_bytes());
     payload.extend(CRC.checksum(&payload).to_le_bytes());
     payload
 }

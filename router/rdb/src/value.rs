@@ -15,6 +15,8 @@ pub enum Value {
     SortedSet(Vec<(Bytes, f64)>),
     /// Distinct fields with their values. A decoded hash is ordered by field.
     Hash(Vec<(Bytes, Bytes)>),
+    /// Like `Hash`, with the time at which each field expires, in milliseconds since 1970, or 0.
+    ExpiringHash(Vec<(Bytes, Bytes, u64)>),
     /// A stream with its consumer groups.
     Stream(Stream),
 }
@@ -95,6 +97,7 @@ impl Value {
             Self::List(elements) | Self::Set(elements) => elements.is_empty(),
             Self::SortedSet(members) => members.is_empty(),
             Self::Hash(fields) => fields.is_empty(),
+            Self::ExpiringHash(fields) => fields.is_empty(),
         }
     }
 }

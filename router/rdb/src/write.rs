@@ -67,7 +67,7 @@ impl KeyEncoder {
             // Redis reads a signed number.
             before.raw(&[EXPIRY_MS]).raw(&i64::try_from(at_ms).unwrap_or(i64::MAX).to_le_bytes());
         }
-        before.raw(&[type_byte(last)]).string(key).length(self.count);
+        before.raw(&[type_byte(last)]).string(key).count(last, self.count);
         if let Value::Stream(stream) = last {
             after.stream_state(stream, self.stream_len, self.first_id.unwrap_or_default());
         }

@@ -31,7 +31,10 @@ fn older_and_newer_servers_give_the_same_values() {
         let expiring = if server == "redis-6.2" {
             Ok(Value::Hash(pairs("f v g w")))
         } else {
-            Err(Unsupported::FieldTtl)
+            Ok(Value::ExpiringHash(vec![
+                ("f".into(), "v".into(), 4_102_444_800_000),
+                ("g".into(), "w".into(), 0),
+            ]))
         };
         assert_eq!([&keys["expiring"].value, &keys["expiring-table"].value], [&expiring; 2], "{server}");
 

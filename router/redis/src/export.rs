@@ -1,16 +1,17 @@
 //! Reads a Redis value of any size in batches, for `undb export`.
 //!
 //! Pages never change, so a collection is read as it was when its top record was read, or the read ends with
-//! [`ReadError::Changed`]. The fields of a hash change in place, so a hash that is not read from a snapshot ends with the same
-//! error unless a second pass finds it unchanged (`confirm.rs`). The table's reads must be linearizable.
+//! [`ReadError::Changed`]. The fields of a hash in the old form change in place, so without a snapshot its read ends with the
+//! same error unless a second pass finds it unchanged (`confirm.rs`). The table's reads must be linearizable.
 
 mod confirm;
+mod fields;
 
 pub use confirm::{read_again, unconfirmed_hashes};
+pub use fields::fields_of;
 
 use crate::Failure;
-use crate::collection::{RdbPieces, TreeEntry, Walk};
-use crate::command::{Hash, KIND_HASH};
+use crate::collection::{Header, RdbPieces, TreeEntry, Walk, is_old_hash};
 use bytes::{Buf, Bytes};
 use confirm::{FieldsSeen, confirm_fields};
 use undb_rdb::Value;
@@ -51,7 +52,7 @@ pub struct ValueBatch {
 }
 
 enum State {
-    Hash { hash: Hash, scan: Option<Box<Scan>>, known: Vec<(Key, Record)>, seen: FieldsSeen },
+    Hash { hash: Header, scan: Option<Box<Scan>>, known: Vec<(Key, Record)>, seen: FieldsSeen },
     Collection(Walk, RdbPieces),
 }
 
@@ -70,8 +71,8 @@ impl ValueReader {
     /// has after it, at the same moment. If they include all fields of a hash, nothing more is read.
     pub fn new(table: &Table, key: Key, top: Record, following: &[(Key, Record)]) -> Result<Self, ReadError> {
         let prefix = parts_prefix(&key, &top).ok_or(ReadError::Corrupt)?;
-        let state = if top.kind == KIND_HASH {
-            let hash = Hash::decode(&top.value)?;
+        let state = if is_old_hash(&top) {
+            let hash = Header::decode(&top.value).ok_or(ReadError::Corrupt)?;
             let is_field =
                 |(other, _): &&(Key, Record)| other.hash == key.hash && other.sort.starts_with(&prefix);
             let mut known: Vec<_> = following.iter().take_while(is_field).cloned().collect();
@@ -84,8 +85,8 @@ impl ValueReader {
             }
             State::Hash { hash, scan, known, seen: FieldsSeen::default() }
         } else {
-            let walk = Walk::new(&top.value).ok_or(ReadError::Corrupt)?;
-            let pieces = RdbPieces::new(top.kind, walk.header.clone());
+            let walk = Walk::new(top.kind, &top.value).ok_or(ReadError::Corrupt)?;
+            let pieces = RdbPieces::new(&top, walk.header.clone(), table.now_ms().unwrap_or(0));
             State::Collection(walk, pieces)
         };
         Ok(Self { table: table.clone(), key, top, prefix, state })
@@ -158,7 +159,7 @@ impl ValueReader {
         if seen.count == 0 {
             return Err(ReadError::Corrupt);
         }
-        top.value = Hash { len: seen.count, ..hash }.encode();
+        top.value = Header { len: seen.count, ..hash }.encode();
         Ok((top, vec![Value::Hash(Vec::new())]))
     }
 }

@@ -7,7 +7,7 @@ pub use stored::{RedisPart, is_redis_top};
 pub use swap::{StoredValue, Swap};
 
 use crate::Failure;
-use crate::command::{Collections, Context, Existing, Resources, restore_value, top};
+use crate::command::{Collections, Context, Existing, Resources, restore_value, single_record, top};
 use crate::keyspace::Keyspace;
 use crate::layout::Tagged;
 use crate::room::Room;
@@ -20,7 +20,7 @@ use undb_rdb::Value;
 use undb_sdk::{ErrorCode, Expiry, Mutation, PutOptions, Table};
 use undb_types::BATCH_LEN_MAX;
 
-/// How many keys of one call are written concurrently, apart from strings, which share their requests.
+/// How many keys of one call are written concurrently, apart from those of one record, which share their requests.
 const CONCURRENT_KEYS_MAX: usize = 64;
 
 /// A key of Redis.
@@ -82,14 +82,25 @@ impl Importer {
     /// Writes keys, each independently of the others, and returns a result for each.
     pub fn write<'a>(&'a self, keys: &'a [ImportedKey]) -> BoxFuture<'a, Vec<Result<(), ImportError>>> {
         Box::pin(async move {
-            let strings = match self.write_strings(keys).await {
-                // One of the strings is at fault. Writing them separately shows which.
+            let (cx, mut puts) = (self.context(), Vec::with_capacity(keys.len()));
+            for key in keys {
+                puts.push(match &*key.value {
+                    Value::String(string) => Some(Mutation::put_with(
+                        top(&key.key),
+                        string.clone(),
+                        PutOptions::new().expiry(key.expiry()),
+                    )),
+                    value => single_record(&cx, &key.key, value, key.expiry()).await,
+                });
+            }
+            let shared = match self.write_records(puts.iter().flatten()).await {
+                // One of the records is at fault. Writing them separately shows which.
                 Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => None,
                 written => Some(written),
             };
             let mut writes = Vec::with_capacity(keys.len());
             for (index, key) in keys.iter().enumerate() {
-                let known = strings.clone().filter(|_| matches!(*key.value, Value::String(_)));
+                let known = shared.clone().filter(|_| puts[index].is_some());
                 writes.push(async move {
                     match known {
                         Some(written) => (index, written),
@@ -113,16 +124,11 @@ impl Importer {
         restore_value(&cx, &key.key, key.value.clone(), key.expiry(), Existing::Replace).await
     }
 
-    async fn write_strings(&self, keys: &[ImportedKey]) -> Result<(), Failure> {
+    async fn write_records(&self, puts: impl Iterator<Item = &Mutation>) -> Result<(), Failure> {
         // A batch names a key once.
-        let mut puts = HashMap::new();
-        for key in keys {
-            if let Value::String(string) = &*key.value {
-                let options = PutOptions::new().expiry(key.expiry());
-                puts.insert(key.key.clone(), Mutation::put_with(top(&key.key), string.clone(), options));
-            }
-        }
-        let (cx, puts) = (self.context(), puts.into_values().collect::<Vec<Mutation>>());
+        let puts: HashMap<&Bytes, &Mutation> = puts.map(|put| (&put.key().hash, put)).collect();
+        let (cx, puts) =
+            (self.context().at_primary_if(true), puts.into_values().cloned().collect::<Vec<Mutation>>());
         for part in puts.chunks(BATCH_LEN_MAX) {
             cx.overwrite_each(part.to_vec()).await?;
         }

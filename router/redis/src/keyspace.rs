@@ -48,6 +48,8 @@ pub struct Walk {
     pub values: bool,
     /// A page that ends among the fields or pages of a key may be continued after all of them.
     pub skips_parts: bool,
+    /// The walk may leave out everything but the top records whose names match this pattern of KEYS.
+    pub pattern: Option<Bytes>,
 }
 
 impl Walk {
@@ -139,6 +141,16 @@ pub trait Keyspace: Send + Sync + 'static {
             )
         };
         self.table().ok_or_else(unsupported)
+    }
+
+    /// Returns the level whose stored forms writers may use.
+    fn format_level(&self) -> u32 {
+        self.table().map_or(undb_types::FORMAT_LEVEL, |table| table.format_level())
+    }
+
+    /// Returns the number of keys in a snapshot, or `None` if they must be counted by a walk.
+    fn count_names(&self) -> Answer<'_, Option<u64>> {
+        Box::pin(std::future::ready(Ok(None)))
     }
 
     /// Returns whose view of which table this is. Commands of one scope may share a transaction.

@@ -48,6 +48,14 @@ impl Keyspace for Tagged {
         self.0.table()
     }
 
+    fn format_level(&self) -> u32 {
+        self.0.format_level()
+    }
+
+    fn count_names(&self) -> Answer<'_, Option<u64>> {
+        self.0.count_names()
+    }
+
     fn scope(&self) -> Scope {
         self.0.scope()
     }

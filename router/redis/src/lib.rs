@@ -16,6 +16,7 @@ pub mod bus;
 #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
 pub mod collection;
 pub mod command;
+pub mod conversion;
 pub mod cursors;
 mod error;
 pub mod export;

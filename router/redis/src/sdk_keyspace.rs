@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_sdk::{Batch, Check, Commit, CommitOutcome, Consistency, Error, Key, Mutation, Record};
-use undb_sdk::{ErrorCode, ScanOptions, SnapshotRuns, Span, Table, TurnExtent, TurnMode, WriteOutcome};
+use undb_sdk::{
+    ErrorCode, Partitioning, ScanOptions, SnapshotRuns, Span, Table, TurnExtent, TurnMode, WriteOutcome,
+};
 use undb_types::{KeyPrefixes, TRANSACTION_RECORDS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -32,6 +34,19 @@ fn parts_beside(key: &Key, record: &Record) -> Option<Key> {
     (is_field(record) && !sort.is_empty()).then(|| if is_tagged { placed(parts) } else { parts })
 }
 
+/// Returns what all stored keys that match a walk's pattern begin with. In a table with hash tags they can be anywhere.
+fn seekable_prefix(table: &Table, walk: &Walk) -> Option<Bytes> {
+    let pattern = walk
+        .pattern
+        .as_ref()
+        .filter(|_| table.partitioning() == Partitioning::Range && !table.hash_tags())?;
+    let prefix =
+        pattern.slice(..pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len()));
+    let range = Span::Prefix(prefix.clone()).encode(Partitioning::Range).ok()?;
+    // A client may change its pattern during a scan.
+    walk.from.as_ref().is_none_or(|from| range.contains(from)).then_some(prefix)
+}
+
 impl Keyspace for Table {
     fn now_ms(&self) -> Option<u64> {
         Table::now_ms(self)
@@ -47,6 +62,14 @@ impl Keyspace for Table {
 
     fn table(&self) -> Option<Table> {
         Some(self.clone())
+    }
+
+    fn format_level(&self) -> u32 {
+        Table::format_level(self)
+    }
+
+    fn count_names(&self) -> Answer<'_, Option<u64>> {
+        Box::pin(async move { Ok(Table::count_names(self).await?) })
     }
 
     fn scope(&self) -> Scope {
@@ -214,7 +237,8 @@ impl Keyspace for Table {
 
     fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked> {
         Box::pin(async move {
-            let mut options = ScanOptions::prefix(walk.prefix).page_len(limit as u32);
+            let prefix = seekable_prefix(self, &walk).unwrap_or(walk.prefix);
+            let mut options = ScanOptions::prefix(prefix).page_len(limit as u32).names_like(walk.pattern);
             if !walk.values {
                 options = options.keys_only();
             }

@@ -10,7 +10,7 @@
 //! if nothing of it has changed: the commands have all run at the moment of the commit. If something has,
 //! nothing happened, and they run again.
 //!
-//! Fields of a hash need no lock on their range: one that comes or goes changes the hash's meta record,
+//! Fields of a hash in the old form need no lock on their range: one that comes or goes changes the hash's header,
 //! which every command on the hash reads.
 //!
 //! A list of the table's keys has no such record: see `listings`.
@@ -25,12 +25,12 @@
 //! together in the next transaction. A busy queue therefore costs one replicated write for many commands. Commands through
 //! different proxies are not combined, but their groups alternate.
 //!
-//! Commands on one string or hash are grouped by key instead of by tag. `SET` and `INCR` need no transaction: those that wait
+//! Commands on one string are grouped by key instead of by tag. `SET` and `INCR` need no transaction: those that wait
 //! for one key become one unconditional put of the last value, or one increment by their sum, so they cannot conflict with
 //! another proxy.
 //!
 //! If the batch spans shards, it is a transaction whose conditions are the same. Such a commit is answered while some keys are
-//! still locked. The proxy therefore reads a key before it removes the key's old pages or fields, because that read waits for
+//! still locked. The proxy therefore reads a key before it removes the key's old pages, because that read waits for
 //! the lock. A backup or a link thus never has the old top record without its parts.
 //!
 //! A group that writes nothing takes no locks and no log entry. It reads the versions again at one moment, and runs
@@ -42,8 +42,6 @@
 //!
 //! The loser of a conflict takes a turn at the leaders of its shards, and all other writers of its keys wait for it.
 
-mod copies;
-mod dropped;
 mod effects;
 mod joint;
 mod listings;
@@ -51,17 +49,15 @@ mod pages;
 mod registration;
 mod validation;
 
-pub use copies::Copied;
 pub use effects::Effects;
 pub use joint::JointCommit;
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
 pub use pages::{PageSource, is_refusal};
-pub use registration::Registration;
 
 use crate::Failure;
-use crate::collection::only_drains;
-use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, same_hash_key, top, unless_hash};
+use crate::collection::{is_orphaned_field, only_drains};
+use crate::command::{ANSWER_BYTES_MAX, same_hash_key, top};
 use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
@@ -74,7 +70,7 @@ use undb_sdk::{
     Batch, Change, Check, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record,
     VIEW_KEYS_MAX, WriteOutcome,
 };
-use undb_types::{BATCH_LEN_MAX, KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
+use undb_types::{BATCH_LEN_MAX, KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
@@ -119,15 +115,12 @@ struct State {
     /// Counts the changes that were staged.
     writes: u64,
     pages: PageChanges,
-    copies: copies::Copies,
     effects: Effects,
     /// Counts the calls of `wake_later`.
     wakes: u64,
     /// The keys that did not exist, and that it has created and then deleted.
     transient: BTreeSet<Key>,
     message_bytes: usize,
-    /// Prefixes of one hash key's sort keys that are removed with the commit.
-    dropped: Vec<(Bytes, Bytes)>,
     bytes_read: usize,
     /// Of the values that the batch would hold.
     bytes_written: usize,
@@ -138,11 +131,10 @@ struct State {
     has_left_snapshot: bool,
     watch_lost: bool,
     is_relaxed: bool,
+    may_overdraw: bool,
     listings: Vec<listings::Listing>,
     has_created_key: bool,
     joint: Option<JointCommit>,
-    /// The keys of the batch that was committed, and what it did to each.
-    committed: (Vec<Key>, Vec<Change>),
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
     failure: Option<Failure>,
 }
@@ -182,24 +174,34 @@ impl State {
         before.is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
     }
 
-    /// Returns true if every record that is put is a collection that is being drained, a hash that has become shorter, or a hash
-    /// that has only changed its format.
+    /// Returns true if every record that is put is a collection that is being drained.
     fn is_shrinking(&self) -> bool {
-        let has_shrunk = |old: &Record, new: &Record| match (old.kind, new.kind) {
-            (KIND_HASH, KIND_HASH) => match (Hash::decode(&old.value), Hash::decode(&new.value)) {
-                (Ok(old), Ok(new)) => {
-                    new.len < old.len || (new == Hash { format: new.format, ..old } && new != old)
-                }
-                _ => false,
-            },
-            _ => only_drains(old, new),
-        };
         self.records.values().all(|staging| match &staging.written {
             Some(Written { record: Some(new), only_expiry: false, .. }) => {
-                staging.found.as_ref().is_some_and(|old| has_shrunk(old, new))
+                staging.found.as_ref().is_some_and(|old| only_drains(old, new))
             }
             _ => true,
         })
+    }
+
+    /// Drops the writes of fields whose hash, in the old form, it has replaced since. The store removes only those that it has.
+    fn forget_orphaned_fields(&mut self) {
+        let is_orphaned = |(key, staging): &(&Key, &Staging)| {
+            let written = staging
+                .written
+                .as_ref()
+                .filter(|_| !key.sort.is_empty())
+                .and_then(|written| written.record.as_ref());
+            let top = || self.records.get(&top(&key.hash));
+            written.is_some_and(|field| {
+                top().is_some_and(|top| top.written.is_some() && is_orphaned_field(key, field, top.now()))
+            })
+        };
+        let orphaned: Vec<Key> =
+            self.records.iter().filter(is_orphaned).map(|(key, _)| key.clone()).collect();
+        for key in orphaned {
+            self.records.entry(key).and_modify(|staging| staging.written = None);
+        }
     }
 }
 
@@ -275,14 +277,43 @@ impl Staged {
         self.state.lock().failure.clone()
     }
 
+    /// Returns the table outside the transaction, with its turn and with the proxy's own rights.
+    pub fn outside(&self) -> Arc<dyn Keyspace> {
+        self.table.unconfined().unwrap_or_else(|| self.table.clone())
+    }
+
+    /// Returns true if the transaction has changed a record.
+    pub fn has_written(&self, key: &Key) -> bool {
+        self.state.lock().records.get(key).is_some_and(|staging| staging.written.is_some())
+    }
+
+    /// Lets the commit exceed the table's quota.
+    pub fn allow_overdraft(&self) {
+        self.state.lock().may_overdraw = true;
+    }
+
+    /// Returns the put, without a condition, that a transaction consists of if it has written one record and no page.
+    pub fn only_put(&self) -> Option<Mutation> {
+        let state = self.state.lock();
+        let (key, staging) =
+            state.records.first_key_value().filter(|_| state.records.len() == 1 && state.pages.is_empty())?;
+        let Written { record, expiry, .. } = staging.written.as_ref()?;
+        let record = record.as_ref()?;
+        Some(Mutation::put_with(
+            key,
+            record.value.clone(),
+            PutOptions::new().kind(record.kind).expiry(*expiry),
+        ))
+    }
+
     /// Saves the reads of a new hash's fields, whose generation nobody else can have used.
     pub fn assume_empty(&self, key: &Bytes, prefix: Bytes) {
         self.state.lock().empty.insert((key.clone(), prefix));
     }
 
     /// Saves the read of a record that the caller has just read, with its value.
-    pub fn assume_read(&self, key: Key, record: Record) {
-        self.state.lock().prefetched.insert(key, (Some(record), true));
+    pub fn assume_read(&self, key: Key, record: Option<Record>) {
+        self.state.lock().prefetched.insert(key, (record, true));
     }
 
     /// Runs work whose result depends only on whether the records that it uses exist. Unless other work uses such a field of
@@ -293,8 +324,7 @@ impl Staged {
         work.await
     }
 
-    /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are. Hashes
-    /// must still be unchanged.
+    /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are.
     pub fn relax_probed_keys(&self) {
         self.state.lock().is_relaxed = true;
     }
@@ -320,8 +350,7 @@ impl Staged {
         }
     }
 
-    /// Like `prefetch` for any distinct records.
-    pub async fn prefetch_records(&self, keys: Vec<Key>, values: bool, at_one_moment: bool) {
+    async fn prefetch_records(&self, keys: Vec<Key>, values: bool, at_one_moment: bool) {
         let mut rest = &keys[..keys.len().min(LARGE_BATCH_LEN_MAX)];
         // The size of the values is unknown until the first ones have arrived.
         let (mut at_once, mut bytes) = (if values { VIEW_KEYS_MAX } else { BATCH_LEN_MAX }, 0);
@@ -522,13 +551,11 @@ impl Staged {
 
     /// Returns the condition that a record must meet at the commit.
     fn expected(&self, state: &State, key: &Key, staging: &Staging) -> Expect {
-        let may_differ = |found: &Record| {
-            staging.is_probed
-                && !self.watched.contains_key(key)
-                && (!key.sort.is_empty() || (state.is_relaxed && found.kind != KIND_HASH))
-        };
+        let may_differ = staging.is_probed
+            && !self.watched.contains_key(key)
+            && (!key.sort.is_empty() || state.is_relaxed);
         match &staging.found {
-            Some(found) if may_differ(found) => Expect::Present,
+            Some(_) if may_differ => Expect::Present,
             found => expect(version(found.as_ref())),
         }
     }
@@ -541,10 +568,9 @@ impl Staged {
 
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
-        let dropped = self.stage_dropped_fields().await?;
-        let is_guarded = self.state.lock().is_relaxed;
         let (batch, bytes, is_shrinking) = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
+            state.forget_orphaned_fields();
             if let Some(failure) = state.failure.clone() {
                 return Err(failure);
             }
@@ -561,55 +587,36 @@ impl Staged {
             }
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
-            let mutation = |(key, staging): (&Key, &Staging)| {
-                let expected = self.expected(&state, key, staging);
-                let is_guarded = is_guarded && expected == Expect::Present;
-                let mutation = staging.mutation(key, expected);
-                if is_guarded { unless_hash(mutation) } else { mutation }
-            };
+            let mutation =
+                |(key, staging): (&Key, &Staging)| staging.mutation(key, self.expected(&state, key, staging));
             let batch: Vec<Mutation> = state.records.iter().map(mutation).chain(unread).collect();
             if batch.is_empty() && state.joint.is_none() {
                 return Ok(Committed::Done);
             }
             let key_bytes: usize =
                 batch.iter().map(|mutation| mutation.key().hash.len() + mutation.key().sort.len()).sum();
-            (batch, state.bytes_written + key_bytes, state.is_shrinking())
+            (batch, state.bytes_written + key_bytes, state.may_overdraw || state.is_shrinking())
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
         // Reads are cheaper than a log entry.
-        if dropped.is_empty()
-            && batch.iter().all(Mutation::is_check)
+        if batch.iter().all(Mutation::is_check)
             && !self.must_check_listings()
             && self.state.lock().joint.is_none()
         {
             return Box::pin(self.validate()).await;
         }
-        self.register_dropped(&dropped).await;
         match self.write_with_pages(batch, bytes, is_shrinking).await {
-            Ok(WriteOutcome::Applied(changes)) => self.state.lock().committed = (keys, changes),
+            Ok(WriteOutcome::Applied(_)) => {}
             Ok(WriteOutcome::ConditionFailed { index, .. }) => {
                 let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
                 return Ok(if watched { Committed::Lost } else { Committed::Again });
             }
-            Err(Failure(_, ErrorCode::WrongKind, _)) if is_guarded => return Ok(Committed::Again),
             Err(failure) => return Err(failure),
         }
-        self.release_copies().await;
-        self.unmark_sources().await;
-        self.remove_dropped(dropped).await;
         Ok(Committed::Done)
     }
 
-    /// Returns the version that the commit has given the top record of a key, or 0 if there is none.
-    pub fn committed_version(&self, key: &Bytes) -> u64 {
-        let state = self.state.lock();
-        let (keys, changes) = &state.committed;
-        // The records of the batch are sorted, and only the checks of watched keys follow them.
-        let index = keys[..keys.len().min(state.records.len())].binary_search(&top(key));
-        index.ok().and_then(|index| changes.get(index)).map_or(0, |change| change.version)
-    }
-
-    /// The written records among the fields asked for, and the prefixes that are gone.
+    /// Returns the written records among the fields that were asked for.
     fn own(&self, hash: &Bytes, inside: impl Fn(&Bytes) -> bool) -> Vec<(Bytes, Option<Record>)> {
         let state = self.state.lock();
         let from = Key::new(hash.clone(), Bytes::new());
@@ -619,12 +626,6 @@ impl Staged {
             .filter(|(key, _)| inside(&key.sort))
             .map(|(key, written)| (key.sort.clone(), written.record.clone()))
             .collect()
-    }
-
-    fn dropped_prefix(&self, hash: &Bytes, sort: &Bytes) -> Option<Bytes> {
-        let state = self.state.lock();
-        let mut dropped = state.dropped.iter().filter(|(of, prefix)| of == hash && sort.starts_with(prefix));
-        dropped.next().map(|(_, prefix)| prefix.clone())
     }
 }
 
@@ -729,14 +730,10 @@ impl Keyspace for Staged {
             let Fields { hash, prefix, mut from, values } = fields;
             loop {
                 let asked = Fields { hash: hash.clone(), prefix: prefix.clone(), from: from.clone(), values };
-                let (page, mut next) = self.noted(self.table.fields(asked, limit).await)?;
+                let (page, next) = self.noted(self.table.fields(asked, limit).await)?;
                 self.state.lock().moments += 1;
                 let mut records = BTreeMap::new();
                 for Found { key, record } in page {
-                    if let Some(dropped) = self.dropped_prefix(&hash, &key.sort) {
-                        next = Some(prefix_end(&dropped)).filter(|end| !end.is_empty());
-                        break;
-                    }
                     self.remember(key.clone(), Some(record.clone()), values)?;
                     records.insert(key.sort, record);
                 }
@@ -760,19 +757,8 @@ impl Keyspace for Staged {
         })
     }
 
-    fn drop_fields(&self, hash: Bytes, prefix: Bytes) -> Answer<'_, ()> {
-        let mut state = self.state.lock();
-        // What was written here need not be written at all; what was read must still be unchanged.
-        let behind = state.records.range_mut(Key::new(hash.clone(), prefix.clone())..);
-        let own = behind.take_while(|(key, _)| key.hash == hash && key.sort.starts_with(&prefix));
-        let mut dropped_bytes = 0;
-        own.for_each(|(_, staging)| {
-            dropped_bytes += staging.bytes_written();
-            staging.written = None;
-        });
-        state.bytes_written -= dropped_bytes;
-        state.dropped.push((hash, prefix));
-        Box::pin(std::future::ready(Ok(())))
+    fn drop_fields(&self, _hash: Bytes, _prefix: Bytes) -> Answer<'_, ()> {
+        Box::pin(std::future::ready(Err(Failure::NOT_IN_MULTI)))
     }
 
     /// Its pages include keys that the transaction has deleted. The caller must read those that it uses.

@@ -21,14 +21,14 @@ impl Table {
         self.serving_routes().format_level
     }
 
-    /// Returns the level below which no record's form is, or 0 if that is unknown.
-    #[doc(hidden)] // For data models.
-    pub fn converted_level(&self) -> u32 {
-        self.serving_routes().converted_level
+    /// Has the table swept again, because records in older forms have been loaded into it.
+    #[doc(hidden)] // For imports.
+    pub async fn restart_conversion(&self) -> Result<()> {
+        self.step_conversion(Step::Restart(v1::Empty {})).await
     }
 
     /// Records a step of the table's conversion at this site.
-    #[doc(hidden)] // For proxies, links and imports.
+    #[doc(hidden)] // For proxies and links.
     pub async fn step_conversion(&self, step: Step) -> Result<()> {
         let request = v1::ConversionStep { table_id: self.route.current().table_id, step: Some(step) };
         self.core.access.convert(|mut client| async move { client.step(request).await }).await.map(drop)

@@ -99,7 +99,7 @@ impl Run<'_> {
                     continue;
                 }
                 bytes += FIELD_COST_BYTES + row.key.len();
-                // The fields that stay are found by the next walk of a proxy.
+                // The fields that stay are freed by the table's conversion.
                 if bytes > FIELDS_BYTES_MAX {
                     break;
                 }

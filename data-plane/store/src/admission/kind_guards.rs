@@ -7,7 +7,8 @@
 //! - a change of expiry on a field or page that is alone in its write.
 //!
 //! The writes of a client that is known to be an application also get [`Mutation::WHOLE_VALUES`], and cannot return
-//! the top record of a paged string.
+//! the top record of a paged string. So do all puts and deletes of top records, which thereby remove the fields of a small hash in
+//! the form of level 5.
 
 use super::audience::Audience;
 use undb_engine::command::{Action, Command, Condition, Mutation, Op};
@@ -63,6 +64,7 @@ pub(crate) fn apply(audience: Audience, command: &mut Command, partitioning: Par
     if audience.is_application() {
         require_whole_values(mutations, partitioning);
     }
+    free_replaced_fields(mutations, partitioning);
 }
 
 /// Adds the store's own guards to a part of a transaction. `is_whole` says that the transaction has no other part.
@@ -74,6 +76,17 @@ pub fn apply_to_part(mutations: &mut [Mutation], partitioning: Partitioning, is_
     }
     if is_marked {
         require_whole_values(mutations, partitioning);
+    }
+    free_replaced_fields(mutations, partitioning);
+}
+
+fn free_replaced_fields(mutations: &mut [Mutation], partitioning: Partitioning) {
+    for mutation in mutations {
+        if matches!(mutation.op, Op::Put { .. } | Op::Delete)
+            && redis_kind::is_name(partitioning, &mutation.key)
+        {
+            mutation.unless_kinds |= Mutation::WHOLE_VALUES;
+        }
     }
 }
 

@@ -31,8 +31,6 @@ const HOUR_MS: u64 = 3_600_000;
 const SHORT: Size = Size { len: 1200, element_bytes: 100 };
 /// More bytes than any batch can have.
 const FULL: Size = Size { len: 2500, element_bytes: 4000 };
-/// `RENAME` and `COPY` write all fields of a hash in one batch, and refuse a hash that exceeds it.
-const COPIED_HASH_LEN_MAX: usize = 1500;
 
 #[derive(Clone, Copy)]
 struct Size {
@@ -225,8 +223,7 @@ async fn kill_during(
     let expire_at_ms = now_ms() + HOUR_MS;
     let copies = matches!(command, Command::Rename | Command::Copy);
     let rehearse = |kind: &'static str| {
-        let len = if copies && kind == "hash" { size.len.min(COPIED_HASH_LEN_MAX) } else { size.len };
-        let script = Script { command, kind, size: Size { len, ..size }, expire_at_ms };
+        let script = Script { command, kind, size, expire_at_ms };
         // Keys with a hash tag are stored in another form. Two keys need one, because the table may split.
         let is_tagged = rng.random() || copies;
         Trial::rehearse(site, script, is_tagged, rng.random_range(0.05..1.0))

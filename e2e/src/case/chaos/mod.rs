@@ -13,6 +13,7 @@
 //! fault.rs           what goes wrong meanwhile
 //! disaster.rs        the faults of disks and clocks
 //! partial.rs         damaged links and disks, and the two rules that hold while they last
+//! pipelines.rs       a step that checks the order of Redis pipelines
 //! large_commands.rs  the last step, which kills a proxy during large Redis commands
 //! check.rs           the comparisons of the product with the model
 //! transactions.rs    the case `transactions`, which runs one workload with a fixed schedule
@@ -32,6 +33,7 @@ mod large_commands;
 mod mirror;
 mod operation;
 mod partial;
+mod pipelines;
 mod plan;
 mod site;
 mod tls;
@@ -131,7 +133,7 @@ async fn supervise(plan: Plan, schedule: impl AsyncFnOnce(&World) -> Result<Stri
 
 async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<String> {
     let (began, mut count) = (Instant::now(), 0);
-    let has_large_commands = world.plan.has_large_commands();
+    let has_large_commands = world.plan.has_step(large_commands::NAME);
     let reserved = if has_large_commands { large_commands::TYPICAL_DURATION } else { Duration::ZERO };
     world.load.await_progress().await?;
     check::everything(world).boxed_local().await?;
@@ -166,6 +168,10 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         }
     }
     conclude_transactions(world).boxed_local().await?;
+    if world.plan.has_step(pipelines::NAME) {
+        world.journal.note(pipelines::NAME);
+        pipelines::run(world).boxed_local().await?;
+    }
     if has_large_commands {
         world.journal.note(large_commands::NAME);
         large_commands::run(world, world.plan.options.full_size).boxed_local().await?;

@@ -5,7 +5,7 @@
 
 use super::workload::ledger::snapshots;
 use super::workload::{WORKLOADS, msets};
-use super::{Options, fast_path, large_commands};
+use super::{Options, fast_path, large_commands, pipelines};
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -215,6 +215,7 @@ pub fn names() -> Vec<&'static str> {
             REPLAY,
             SMALL_CATCH_UP,
             OVERLOAD,
+            pipelines::NAME,
             large_commands::NAME,
         ])
         .chain([OCCASIONAL, STAGGERED_CRASH, TLS, LITERAL_KEYS])
@@ -355,9 +356,9 @@ impl Plan {
         self.allows(OVERLOAD) && rng_for(self.seed, &format!("{OVERLOAD} {round}")).random_bool(0.3)
     }
 
-    /// The proxies of older releases leak records, so every site must have been upgraded.
-    pub fn has_large_commands(&self) -> bool {
-        self.allows(large_commands::NAME)
+    /// Returns true if a run ends with a step. Older releases fail these steps, so every site must have been upgraded.
+    pub fn has_step(&self, step: &str) -> bool {
+        self.allows(step)
             && (self.options.upgrade_from.is_none() || self.allows(&name(&Operation::Upgrade)))
     }
 
@@ -640,7 +641,7 @@ mod tests {
 
     #[test]
     fn thirty_seeds_make_every_choice() {
-        let mut seen = BTreeSet::from([REPLAY, OCCASIONAL, large_commands::NAME].map(String::from));
+        let mut seen = BTreeSet::from([REPLAY, OCCASIONAL, pipelines::NAME, large_commands::NAME].map(String::from));
         for seed in 0..30 {
             let upgrade_from = (seed == 0).then(Default::default);
             seen.extend(choices(&Plan::new(seed, Options { upgrade_from, ..Options::default() })));

@@ -3,7 +3,6 @@
 use super::stage::{Meter, Stage, fields};
 use crate::harness::{HarnessError, Poll, RedisClient, Result, ensure};
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use undb_sdk::Table;
 
@@ -109,25 +108,6 @@ pub async fn deleted_keys(stage: &Stage<'_>) -> Result<String> {
         let (_, keys): (String, Vec<String>) = reader.query("SCAN 0").await?;
         let size: u64 = reader.query("DBSIZE").await?;
         ensure!(keys == ["survivor"] && size == 1, "SCAN returns {keys:?}, and DBSIZE returns {size}");
-        Ok(())
-    };
-    read_until_compacted(&compactions, read).await
-}
-
-pub async fn deleted_fields(stage: &Stage<'_>) -> Result<String> {
-    let ((writer, reader), compactions) = (stage.pair().await?, stage.meter(READ_COMPACTIONS).await?);
-    writer.run("HSET churned survivor 1").await?;
-    for first in (0..DELETED).step_by(DELETED_AT_ONCE as usize) {
-        let numbers = first..first + DELETED_AT_ONCE;
-        writer.run(&format!("HSET churned{}", fields(numbers.clone(), 1))).await?;
-        writer.run(&format!("HDEL churned{}", names(numbers))).await?;
-    }
-    let read = async || -> Result<()> {
-        let hash: BTreeMap<String, u64> = reader.query("HGETALL churned").await?;
-        ensure!(hash.keys().eq(["survivor"]), "HGETALL returns {} fields", hash.len());
-        // The proxy scans the hash only for the first HGETALL, and then reads its fields by name.
-        let (_, scanned): (String, Vec<String>) = reader.query("HSCAN churned 0").await?;
-        ensure!(scanned == ["survivor", "1"], "HSCAN returns {scanned:?}");
         Ok(())
     };
     read_until_compacted(&compactions, read).await

@@ -5,6 +5,7 @@
 mod blocked;
 mod cost;
 mod fairness;
+mod order;
 mod stage;
 
 use super::{Failure, say};
@@ -31,7 +32,7 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Check {
     DeletedKeys,
-    DeletedFields,
+    PipelineOrder,
     ExpireCost,
     SetbitCost,
     SdkIncrements,
@@ -55,7 +56,7 @@ impl Check {
     async fn run(self, stage: &mut Stage<'_>) -> Result<String> {
         let check = match self {
             Check::DeletedKeys => cost::deleted_keys(stage).boxed_local(),
-            Check::DeletedFields => cost::deleted_fields(stage).boxed_local(),
+            Check::PipelineOrder => order::pipelines(stage).boxed_local(),
             Check::ExpireCost => cost::expire(stage).boxed_local(),
             Check::SetbitCost => cost::setbit(stage).boxed_local(),
             Check::SdkIncrements => cost::sdk_increments(stage).boxed_local(),

@@ -17,7 +17,7 @@ const METRICS_CACHED_FOR: Duration = Duration::from_millis(1100);
 pub struct Stage<'a> {
     pub table: Table,
     cluster: &'a mut Cluster,
-    proxies: [String; 2],
+    pub proxies: [String; 2],
 }
 
 impl<'a> Stage<'a> {
@@ -39,12 +39,16 @@ impl<'a> Stage<'a> {
         Ok((first, RedisClient::connect(&self.proxies[1], TABLE).await?))
     }
 
+    /// Connects a new client of the SDK.
+    pub async fn client(&self) -> Result<Client> {
+        Client::connect(Options::new([self.cluster.endpoint()])).await.map_err(HarnessError::client("connecting"))
+    }
+
     /// Opens the table through separate clients of the SDK.
     pub async fn sdk_clients(&self, count: usize) -> Result<Vec<Table>> {
         let mut tables = Vec::new();
         for _ in 0..count {
-            let client = Client::connect(Options::new([self.cluster.endpoint()])).await;
-            let table = client.map_err(HarnessError::client("connecting"))?.table(TABLE).await;
+            let table = self.client().await?.table(TABLE).await;
             tables.push(table.map_err(HarnessError::client("opening the table"))?);
         }
         Ok(tables)

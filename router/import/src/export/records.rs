@@ -193,7 +193,7 @@ fn unfinished_line(format: Format, table: &Table, key: &Key, record: &Record) ->
 }
 
 fn expiry(record: &Record) -> Option<u64> {
-    Some(record.expire_at_ms).filter(|at_ms| *at_ms != 0)
+    Some(undb_redis::collection::key_expiry(record)).filter(|at_ms| *at_ms != 0)
 }
 
 impl Export<'_> {

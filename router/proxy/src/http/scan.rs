@@ -134,7 +134,8 @@ pub async fn scan(
         if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
             return Err(bad(NOT_OURS));
         }
-        let walk = Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts: true };
+        let walk =
+            Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts: true, pattern: None };
         let (found, next) = reader.walk_named(walk, limit).await?;
         (page, cursor) = (found, cursors.after_read(next).await?);
     }

@@ -70,7 +70,7 @@ async fn open_for_jobs(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<C
     Ok(Context { bus: Arc::new(shared.buses.of(table, who.clone(), Arc::default())), ..cx })
 }
 
-/// It runs as the Redis command does, so that the fields of a hash expire with it.
+/// It runs as the Redis command does, which knows the expiry of a hash whose fields expire too.
 pub(super) async fn set_ttl(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,

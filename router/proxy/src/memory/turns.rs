@@ -118,6 +118,10 @@ impl Keyspace for Handle {
         self.memory.marks(keys, action)
     }
 
+    fn format_level(&self) -> u32 {
+        self.memory.format_level()
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         self.memory.shards(keys)
     }

@@ -115,8 +115,7 @@ impl Session {
         // More than EXEC could check in one write.
         if len > LARGE_BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX {
             let message = format!(
-                "ERR at most {LARGE_BATCH_LEN_MAX} records of {} MiB in total can be watched, counting each hash \
-                 field; watch fewer keys",
+                "ERR at most {LARGE_BATCH_LEN_MAX} records of {} MiB in total can be watched; watch fewer keys",
                 BATCH_BYTES_MAX >> 20
             );
             return Err(Failure::new(message));

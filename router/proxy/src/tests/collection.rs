@@ -8,11 +8,12 @@ mod full;
 mod hashes;
 mod large;
 mod limits;
+mod old_hashes;
 mod parts;
 mod races;
+mod runs;
 mod shards;
 mod sort;
-mod streamed;
 mod strings;
 mod turns;
 
@@ -35,11 +36,6 @@ const KEY: Bytes = Bytes::from_static(b"k");
 /// Returns the context of a proxy with an empty cache.
 fn context(client: &Client) -> Context {
     Context { collections: Default::default(), ..Context::new(&client.shared, client.memory.clone()) }
-}
-
-/// Returns the context of the CLI with a user who may not write the registry.
-fn context_without_registry(client: &Client) -> Context {
-    Context { collections: super::without_registry(), ..context(client) }
 }
 
 /// Runs a command, and returns how many of the table's records it has written, and the bytes of their values.

@@ -1,7 +1,7 @@
 //! What commands must withstand: other clocks, other clients, and requests that ask for too much.
 
 use super::Client;
-use crate::command::{Context, command, top};
+use crate::command::top;
 use crate::resp::Args;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
@@ -237,8 +237,8 @@ async fn what_is_persisted_or_prolonged_outlives_the_tables_default_expiry() {
 }
 
 #[tokio::test]
-async fn without_the_registry_a_hash_that_expires_leaves_no_fields() {
-    let mut client = Client::without_registry();
+async fn an_old_hash_that_expires_leaves_no_fields() {
+    let mut client = Client::at_level_5();
     client.expect(&[("HSET h f 1 g 2", ":2"), ("EXPIRE h 100", ":1"), ("HSET h i 3", ":1")]).await;
     client.expect(&[("HSET gone f 1", ":1"), ("EXPIRE gone -1", ":1")]).await;
     assert_eq!(client.memory.live_len(), 4);
@@ -305,43 +305,4 @@ async fn time_is_that_of_the_stores() {
     let stores = "*2 $4 1234 $6 567000";
     client.expect(&[("TIME", stores), ("MULTI", "+OK"), ("TIME", "+QUEUED")]).await;
     client.expect(&[("EXEC", format!("*1 {stores}").as_str())]).await;
-}
-
-#[tokio::test]
-async fn without_the_registry_an_interrupted_expire_loses_no_field() {
-    for steps in 1.. {
-        let mut client = Client::without_registry();
-        client.ask_long(&format!("HSET h{}", named(1900, |n| format!("f{n:04} v")))).await;
-        client.expect(&[("EXPIRE h 40", ":1")]).await;
-        // Writes come between all steps only if there are no turns.
-        client.memory.lacks_turns.store(true, Ordering::Relaxed);
-        // Another proxy advances by one write for each poll, and dies when it is dropped.
-        let other = Context {
-            collections: super::without_registry(),
-            ..Context::new(&client.shared, client.memory.clone())
-        };
-        let mut expire = command(b"expire").expect("known").call(other, words("EXPIRE h 3600"));
-        let mut is_complete = false;
-        for step in 0..steps {
-            is_complete = is_complete || futures::poll!(&mut expire).is_ready();
-            // A new field makes the waiting write of EXPIRE conflict, so only every other step adds one.
-            let added = 99 - step / 2;
-            assert!(
-                client.ask(&format!("HSET h f{step:04} w a{added} w f0500-{added} w")).await.starts_with(':')
-            );
-        }
-        drop(expire);
-        if client.ask("TTL h").await == ":3600" {
-            client.pass_ms(41_000);
-        }
-        assert_eq!(
-            client.ask("HLEN h").await,
-            format!(":{}", client.fields("h").await.len()),
-            "after {steps} steps"
-        );
-        if is_complete {
-            client.pass_ms(3_600_000);
-            return assert_eq!(client.memory.live_len(), 0, "no field outlives the hash");
-        }
-    }
 }

@@ -90,6 +90,17 @@ impl Keyspace for Guarded {
         Some(self.keys.clone())
     }
 
+    fn format_level(&self) -> u32 {
+        self.keys.format_level()
+    }
+
+    fn count_names(&self) -> Answer<'_, Option<u64>> {
+        Box::pin(async move {
+            let may_read_all = self.user.pass(&self.table).await?.allows_all(Verb::Read);
+            if may_read_all { self.keys.count_names().await } else { Ok(None) }
+        })
+    }
+
     fn scope(&self) -> Scope {
         (self.keys.scope().0, Arc::as_ptr(&self.user).addr())
     }

@@ -1,7 +1,7 @@
 //! Removes the pages of collections that were deleted, replaced or have expired, and the fields of such hashes.
 //!
-//! Before a collection gets its first page, or a hash becomes large, its generation is entered in a registry in the same table.
-//! So is that of any other hash which is deleted without its fields:
+//! Before a collection gets its first page, or a hash in the old form becomes large, its generation is entered in a registry in
+//! the same table:
 //!
 //! ```text
 //! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
@@ -17,14 +17,14 @@
 //! once its key no longer refers to them. This one mechanism covers `DEL`, expiry, `SET`, other APIs and crashes. An entry
 //! whose write has not ended is left alone for five minutes, because its commit may yet arrive.
 //!
-//! The registry is one hash key, and so is in one shard. It has one entry of 16 bytes plus the key for each value with pages
-//! and each large hash. Each proxy checks 256 entries of a table about every 25 seconds. It continues for as long as a tenth of
+//! The registry is one hash key, and so is in one shard. It has one entry of 16 bytes plus the key for each value with
+//! pages. Each proxy checks 256 entries of a table about every 25 seconds. It continues for as long as a tenth of
 //! them are garbage, or the table is full. Links and backups copy the registry like other records.
 
-use super::head::{is_collection, summary};
-use super::{KIND_REGISTRY, PageId};
+use super::top::{is_collection, summary};
+use super::{Header, KIND_REGISTRY, PageId};
 use crate::Failure;
-use crate::command::{Hash, KIND_HASH, top};
+use crate::command::top;
 use crate::keyspace::{Fields, Found, Keyspace};
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
@@ -34,7 +34,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use undb_runtime::Shutdown;
-use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions};
 
 /// The hash key of the registry.
 pub const REGISTRY: Bytes = Bytes::from_static(undb_types::redis_kind::REGISTRY);
@@ -196,23 +196,18 @@ async fn remove(keys: &dyn Keyspace, entry: &Entry) -> Result<(), Failure> {
 async fn unused_among(keys: &dyn Keyspace, entries: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
     let read =
         |entries: &[Entry], values| keys.get(entries.iter().map(|entry| top(&entry.key)).collect(), values);
-    let has_parts = |record: &Record| is_collection(record) || record.kind == KIND_HASH;
     let (mut candidates, mut unused) = (Vec::new(), Vec::new());
     // A key may hold a large string by now, whose value is not read.
     let heads = if entries.is_empty() { Vec::new() } else { read(&entries, false).await? };
     for (entry, head) in entries.into_iter().zip(heads) {
-        if head.as_ref().is_some_and(has_parts) { candidates.push(entry) } else { unused.push(entry) }
+        if head.as_ref().is_some_and(is_collection) { candidates.push(entry) } else { unused.push(entry) }
     }
     let tops = if candidates.is_empty() { Vec::new() } else { read(&candidates, true).await? };
     for (entry, record) in candidates.into_iter().zip(tops) {
-        let is_in_use = record.filter(has_parts).is_some_and(|record| {
-            let current = match record.kind {
-                KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.generation),
-                _ => summary(&record).map(|(current, _)| current),
-            };
-            // A top record of a later format is assumed to use the generation.
-            current.is_none_or(|current| current == entry.generation)
-        });
+        // A top record of a later format is assumed to use the generation.
+        let is_in_use = record
+            .filter(is_collection)
+            .is_some_and(|record| summary(&record).is_none_or(|(current, _)| current == entry.generation));
         if !is_in_use {
             unused.push(entry);
         }
@@ -222,7 +217,7 @@ async fn unused_among(keys: &dyn Keyspace, entries: Vec<Entry>) -> Result<Vec<En
 
 /// Returns what the sort keys of the generation's pages or fields begin with, if it has any.
 async fn stored_parts(keys: &dyn Keyspace, key: &Bytes, generation: u64) -> Result<Option<Bytes>, Failure> {
-    for prefix in [PageId::prefix(generation), Hash::empty(generation).prefix()] {
+    for prefix in [PageId::prefix(generation), Header::prefix_of(generation)] {
         let asked = Fields { hash: key.clone(), prefix: prefix.clone(), from: None, values: false };
         if !keys.fields(asked, 1).await?.0.is_empty() {
             return Ok(Some(prefix));

@@ -1,87 +1,37 @@
-//! The top record of a collection.
-//!
-//! ```text
-//! 01 | generation u64 | length u64 | registered u8 | header | root...
-//! ```
-//! The header and each root are a varint length followed by bytes. Only a stream and a string have a header. `registered` is 1
-//! once the generation is in the collector's registry.
+//! Opens and saves the top record of a collection, whose format is in `top`.
 
-use super::node::{Node, PAGE_BYTES, put_sized, take_sized};
+use super::node::{Node, PAGE_BYTES, put_sized};
+use super::top::{Top, put_tree};
 use super::tree::{Home, Tree};
-use super::{KIND_LIST, KIND_PAGED_STRING, KIND_SET, KIND_STREAM};
+use super::{Hash, KIND_HASH, KIND_LIST, KIND_PAGED_STRING, KIND_SET, KIND_SORTED_SET, KIND_STREAM};
 use crate::Failure;
-use crate::command::{Context, top};
-use bytes::{Buf, BufMut, Bytes};
+use crate::command::{Context, same_expiry, top};
+use bytes::{BufMut, Bytes};
 use undb_sdk::{Batch, Expiry, Mutation, PutOptions, Record};
+use undb_types::FORMAT_LEVEL;
+use undb_types::redis_kind::{RUNS_VERSION, TREE_VERSION};
 
-pub(super) const VERSION: u8 = 1;
-
-/// Returns true for the top record of a list, set, sorted set, stream or paged string.
-pub fn is_collection(record: &Record) -> bool {
-    undb_types::redis_kind::has_pages(record.kind)
-}
-
-/// Returns the generation and the length that a top record states.
-pub(super) fn summary(record: &Record) -> Option<(u64, u64)> {
-    let mut rest = record.value.strip_prefix(&[VERSION]).filter(|_| is_collection(record))?;
-    Some((rest.try_get_u64().ok()?, rest.try_get_u64().ok()?))
-}
-
-/// Returns the length of a collection from its top record, which must have its value.
-pub fn len_of(record: &Record) -> Option<u64> {
-    summary(record).map(|(_, len)| len)
-}
-
-/// Returns true if the write that turns one top record into another adds no element to the collection. The consumer groups of a
-/// stream may grow, because its workers must take entries before they can remove them.
-pub fn only_drains(old: &Record, new: &Record) -> bool {
-    let Some(((old_generation, old_len), (generation, len))) = summary(old).zip(summary(new)) else {
-        return false;
-    };
-    // The header of a stream changes with each entry that is added.
-    fn header(record: &Record) -> Option<&[u8]> {
-        take_sized(&mut record.value.get(18..)?)
-    }
-    let is_same_stream =
-        new.kind == KIND_STREAM && generation == old_generation && header(new) == header(old);
-    len < old_len || is_same_stream || new.value == old.value
-}
-
-/// Estimates the size of a collection's pages from its top record, assuming that they are two thirds full.
-pub fn estimate_bytes(record: &Record) -> u64 {
-    const PAGE: u64 = PAGE_BYTES as u64 * 2 / 3;
-    const CHILDREN: u64 = PAGE / 14;
-    let mut rest = record.value.get(18..).unwrap_or_default();
-    let roots = std::iter::from_fn(|| take_sized(&mut rest)).skip(1);
-    let leaves = |root: &[u8]| match Node::decode(&record.value.slice_ref(root)) {
-        Some(Node::Branch(branch)) => {
-            CHILDREN.saturating_pow(u32::from(branch.height) - 1).saturating_mul(branch.children.len() as u64)
-        }
-        _ => 0,
-    };
-    roots.map(|root| leaves(root).min(1 << 40) * PAGE).sum()
-}
-
-/// Replaces whatever `to` holds by a copy of the collection of this kind at `from`. It reads and writes every page.
-pub async fn copy(cx: &Context, kind: u32, from: &Bytes, to: &Bytes) -> Result<(), Failure> {
-    match kind {
-        KIND_LIST | KIND_SET | KIND_PAGED_STRING => copy_trees::<1>(cx, kind, from, to).await,
-        _ => copy_trees::<2>(cx, kind, from, to).await,
+/// Replaces whatever `to` holds by a copy of the collection at `from`, given its top record. It reads and writes every page.
+pub async fn copy(cx: &Context, record: &Record, from: &Bytes, to: &Bytes) -> Result<(), Failure> {
+    match record.kind {
+        KIND_HASH => Hash::open_or_new(cx, from).await?.copy_to(to).await?.save().await,
+        KIND_LIST | KIND_SET | KIND_PAGED_STRING => copy_trees::<1>(cx, record, from, to).await,
+        _ => copy_trees::<2>(cx, record, from, to).await,
     }
 }
 
 async fn copy_trees<const N: usize>(
     cx: &Context,
-    kind: u32,
+    record: &Record,
     from: &Bytes,
     to: &Bytes,
 ) -> Result<(), Failure> {
-    let (source, trees) = Head::open::<N>(cx, from, kind).await?.ok_or(Failure::NO_SUCH_KEY)?;
-    let (head, mut copies) = Head::new::<N>(cx, to, kind)?;
+    let (source, trees) = Head::of_record::<N>(cx, from, record.kind, record)?;
+    let (head, mut copies) = Head::new::<N>(cx, to, record.kind)?;
     for (tree, copy) in trees.into_iter().zip(&mut copies) {
         *copy = tree.copy_to(head.home.clone()).await?;
     }
-    Head { header: source.header, ..head }.save(cx, copies).await
+    Head { header: source.header, expiry: Some(same_expiry(record)), ..head }.save(cx, copies).await
 }
 
 /// What an open collection needs in order to save itself.
@@ -90,15 +40,34 @@ pub struct Head {
     kind: u32,
     is_new: bool,
     is_registered: bool,
+    /// It has pages that are not nodes of its trees.
+    has_other_pages: bool,
     pub header: Bytes,
+    /// Without it, a new collection gets the table's default expiry, and another one keeps its own.
+    pub expiry: Option<Expiry>,
+    /// The first tree gets pages once it is larger.
+    pub first_root_bytes_max: usize,
 }
 
 impl Head {
+    fn of(home: Home, kind: u32, is_new: bool, is_registered: bool, header: Bytes) -> Self {
+        Self {
+            home,
+            kind,
+            is_new,
+            is_registered,
+            has_other_pages: false,
+            header,
+            expiry: None,
+            first_root_bytes_max: PAGE_BYTES,
+        }
+    }
+
     /// Begins a collection with `N` empty trees. Saving it replaces whatever the key holds.
     pub fn new<const N: usize>(cx: &Context, key: &Bytes, kind: u32) -> Result<(Self, [Tree; N]), Failure> {
         let home = Home { staged: cx.transaction()?, key: key.clone(), generation: rand::random() };
-        let trees = std::array::from_fn(|_| Tree::new(home.clone(), Node::default()));
-        Ok((Self { home, kind, is_new: true, is_registered: false, header: Bytes::new() }, trees))
+        let trees = std::array::from_fn(|_| Tree::new(home.clone(), vec![Node::default()], false));
+        Ok((Self::of(home, kind, true, false, Bytes::new()), trees))
     }
 
     /// Opens the collection under a key, if there is one. Another type is an error.
@@ -107,25 +76,33 @@ impl Head {
         key: &Bytes,
         kind: u32,
     ) -> Result<Option<(Self, [Tree; N])>, Failure> {
-        let Some(record) = cx.keys.get(vec![top(key)], true).await?.pop().flatten() else { return Ok(None) };
+        let record = cx.keys.get(vec![top(key)], true).await?.pop().flatten();
+        record.map(|record| Self::of_record(cx, key, kind, &record)).transpose()
+    }
+
+    /// Opens the collection whose top record the transaction has read.
+    pub fn of_record<const N: usize>(
+        cx: &Context,
+        key: &Bytes,
+        kind: u32,
+        record: &Record,
+    ) -> Result<(Self, [Tree; N]), Failure> {
         if record.kind != kind {
             return Err(Failure::WRONG_TYPE);
-        } else if record.value.first().is_some_and(|version| *version > VERSION) {
+        } else if record.value.first().is_some_and(|version| *version > RUNS_VERSION) {
             return Err(Failure::new(
                 "ERR the key was written by a newer version of the proxy; upgrade this proxy",
             ));
         }
-        let staged = cx.transaction()?;
-        let decode = || {
-            let home = Home { staged, key: key.clone(), generation: summary(&record)?.0 };
-            let (registered, mut rest) = record.value.get(17..)?.split_first()?;
-            let mut next = || take_sized(&mut rest).map(|bytes| record.value.slice_ref(bytes));
-            let header = next()?;
-            let trees = (0..N).map(|_| Some(Tree::new(home.clone(), Node::decode(&next()?)?)));
-            let trees = trees.collect::<Option<Vec<Tree>>>()?.try_into().ok()?;
-            Some((Self { home, kind, is_new: false, is_registered: *registered == 1, header }, trees))
-        };
-        decode().map(Some).ok_or(Failure::CORRUPT_COLLECTION)
+        let Top { generation, is_registered, header, trees } =
+            Top::decode(kind, &record.value).ok_or(Failure::CORRUPT_COLLECTION)?;
+        let home = Home { staged: cx.transaction()?, key: key.clone(), generation };
+        let may_add_runs = is_registered
+            && matches!(kind, KIND_HASH | KIND_SET | KIND_SORTED_SET)
+            && cx.whole.format_level() >= FORMAT_LEVEL;
+        let trees = <[Vec<Node>; N]>::try_from(trees).map_err(|_| Failure::CORRUPT_COLLECTION)?;
+        let trees = trees.map(|roots| Tree::new(home.clone(), roots, may_add_runs));
+        Ok((Self::of(home, kind, false, is_registered, header), trees))
     }
 
     /// Makes a new head take the place of the key's string, if there is one, and keep its expiry.
@@ -137,19 +114,39 @@ impl Head {
         &self.home.key
     }
 
+    pub fn home(&self) -> &Home {
+        &self.home
+    }
+
+    /// Adds and removes pages that are not nodes of its trees.
+    pub fn replace_pages(&mut self, added: Vec<(u64, Bytes)>, removed: Vec<u64>) -> Result<(), Failure> {
+        if added.is_empty() && removed.is_empty() {
+            return Ok(());
+        }
+        self.has_other_pages |= !added.is_empty();
+        self.home.staged.replace_pages(&self.home.key, self.home.generation, added, removed)
+    }
+
     /// Stages the collection, whose length is that of its first tree. Only a stream or a string can be empty.
-    pub async fn save<const N: usize>(mut self, cx: &Context, trees: [Tree; N]) -> Result<(), Failure> {
+    pub async fn save<const N: usize>(self, cx: &Context, trees: [Tree; N]) -> Result<(), Failure> {
         let Home { staged, key, generation } = &self.home;
-        let (len, mut roots) = (trees[0].len(), Vec::new());
+        let (len, mut encoded, mut root_bytes_max) = (trees[0].len(), Vec::new(), self.first_root_bytes_max);
+        let (mut has_pages, mut has_runs) = (self.has_other_pages, false);
         for tree in trees {
-            let (root, has_pages) = tree.save().await?;
-            put_sized(&mut roots, &root);
-            if has_pages && !std::mem::replace(&mut self.is_registered, true) {
-                staged.register(key, *generation);
-            }
+            let roots = tree.save(std::mem::replace(&mut root_bytes_max, PAGE_BYTES)).await?;
+            put_tree(&mut encoded, &roots);
+            has_pages |= roots.iter().any(|root| root.height() > 0);
+            has_runs |= roots.len() > 1;
+        }
+        if has_pages && !self.is_registered {
+            staged.register(key, *generation);
         }
         if self.is_new {
             cx.remove(key).await?;
+        }
+        if self.kind == KIND_HASH {
+            // No client can block on a hash.
+        } else if self.is_new {
             // Clients block only on keys that do not exist, or on streams.
             cx.wake(key);
         } else if self.kind != KIND_STREAM && cx.bus.has_waiter(key) {
@@ -162,14 +159,14 @@ impl Head {
         let mutation = if len == 0 && !matches!(self.kind, KIND_STREAM | KIND_PAGED_STRING) {
             Mutation::delete(top(key))
         } else {
-            let mut value = Vec::with_capacity(roots.len() + self.header.len() + 20);
-            value.put_u8(VERSION);
+            let mut value = Vec::with_capacity(encoded.len() + self.header.len() + 20);
+            value.put_u8(if has_runs || self.kind == KIND_HASH { RUNS_VERSION } else { TREE_VERSION });
             value.put_u64(*generation);
             value.put_u64(len);
-            value.put_u8(self.is_registered.into());
+            value.put_u8((self.is_registered || has_pages).into());
             put_sized(&mut value, &self.header);
-            value.put_slice(&roots);
-            let expiry = if self.is_new { Expiry::Never } else { Expiry::Keep };
+            value.put_slice(&encoded);
+            let expiry = self.expiry.unwrap_or(if self.is_new { Expiry::Never } else { Expiry::Keep });
             Mutation::put_with(top(key), Bytes::from(value), PutOptions::new().kind(self.kind).expiry(expiry))
         };
         cx.keys.write(Batch::new().and(mutation)).await.map(drop)

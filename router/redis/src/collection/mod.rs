@@ -1,7 +1,7 @@
-//! Lists, sets, sorted sets, streams and paged strings, as B+trees that count their entries.
+//! Hashes, lists, sets, sorted sets, streams and paged strings, as B+trees that count their entries.
 //!
 //! ```text
-//! top record  (key, "")                              kind 3 to 6 and 9: see `head`; it holds the roots of the trees
+//! top record  (key, "")                              kind 1, 3 to 6 and 9: see `top`; it holds the roots of the trees
 //! page        (key, 03 | generation u64 | id u64)    kind 7: one node of a tree; see `node`
 //! ```
 //! A small collection is its top record alone. A page never changes: a write adds new pages, removes those that they replace,
@@ -15,7 +15,7 @@
 //!
 //! ## Why trees
 //!
-//! One record for each member, as in a hash, would write fewer bytes. The trees have these advantages:
+//! One record for each member would write fewer bytes. The trees have these advantages:
 //!
 //! - A rank, an index or a count takes logarithmic time, as in Redis.
 //! - A small collection is one record, so a script can fetch all its keys in one request.
@@ -30,6 +30,7 @@
 
 mod cache;
 mod collector;
+mod hash;
 mod head;
 mod list;
 mod node;
@@ -39,23 +40,31 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
+mod top;
 mod tree;
 mod walk;
 
 pub use cache::{PageCache, PageId};
 pub use collector::{Collector, REGISTRY, collect, register, unregister};
-pub use head::{copy, estimate_bytes, is_collection, len_of, only_drains};
+pub use hash::{
+    FIRST_GENERATION_WRITTEN_AHEAD, Header, HeaderState, any_field, is_old_hash, is_orphaned_field,
+};
+pub use hash::{Field, FieldChange, Hash, has_expiring_fields, key_expiry};
+pub use head::copy;
 pub use list::{End, List};
-pub(crate) use rdb::RdbPieces;
+pub(crate) use rdb::{RdbPieces, hash_value};
 pub use scanned::ScannedCollection;
 pub use set::Set;
 pub use sorted_set::{Scored, SortedSet};
 pub use stream::{Group, GroupState, Pending, Stream, StreamEntry, StreamId};
 pub use string::{CHUNK_BYTES, PagedString};
+pub use top::{estimate_bytes, is_collection, len_of, only_drains};
 pub(crate) use walk::{TreeEntry, Walk};
 
 use undb_types::redis_kind;
 
+/// The kind of a hash's top record.
+pub const KIND_HASH: u32 = redis_kind::HASH;
 /// The kind of a list's top record.
 pub const KIND_LIST: u32 = redis_kind::LIST;
 /// The kind of a set's top record.

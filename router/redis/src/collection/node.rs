@@ -195,8 +195,8 @@ impl Node {
     }
 
     /// Returns true if the node is too large for the root of a tree, and one more level would make the root smaller.
-    pub fn is_overfull(&self) -> bool {
-        self.bytes() > PAGE_BYTES && !matches!(self, Self::Branch(branch) if branch.children.len() < 4)
+    pub fn is_overfull(&self, bytes_max: usize) -> bool {
+        self.bytes() > bytes_max && !matches!(self, Self::Branch(branch) if branch.children.len() < 4)
     }
 
     /// Returns pieces that fit into pages, each with a lower bound of its keys. The first bound is meaningless.

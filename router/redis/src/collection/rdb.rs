@@ -4,7 +4,9 @@ use super::node::{Entry, take_sized};
 use super::set::unhashed;
 use super::sorted_set::scored;
 use super::stream::{group, pending, seen_ms};
-use super::{CHUNK_BYTES, KIND_LIST, KIND_SET, KIND_SORTED_SET, KIND_STREAM, StreamId, TreeEntry};
+use super::{
+    CHUNK_BYTES, Field, KIND_HASH, KIND_LIST, KIND_SET, KIND_SORTED_SET, KIND_STREAM, StreamId, TreeEntry,
+};
 use crate::Failure;
 use bytes::{Buf, Bytes};
 use std::collections::BTreeMap;
@@ -17,11 +19,23 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 pub struct RdbPieces {
     kind: u32,
     header: Bytes,
+    /// For a hash in which fields expire, the time by which they are left out.
+    expired_by_ms: Option<u64>,
     /// How much of a paged string has been returned.
     offset: usize,
     /// The consumer groups of a stream by name, and their consumers by group and name.
     groups: BTreeMap<Bytes, rdb::Group>,
     consumers: BTreeMap<(Bytes, Bytes), rdb::Consumer>,
+}
+
+/// Returns the fields of a hash as a value, with their expiries or without.
+pub fn hash_value(fields: Vec<Field>, has_expiries: bool) -> Value {
+    match has_expiries {
+        true => Value::ExpiringHash(
+            fields.into_iter().map(|field| (field.name, field.value, field.expire_at_ms)).collect(),
+        ),
+        false => Value::Hash(fields.into_iter().map(|field| (field.name, field.value)).collect()),
+    }
 }
 
 fn rdb_id(id: StreamId) -> rdb::StreamId {
@@ -36,9 +50,17 @@ fn stream_entry((key, value): Entry) -> rdb::StreamEntry {
 }
 
 impl RdbPieces {
-    /// Begins a collection with this kind and header.
-    pub fn new(kind: u32, header: Bytes) -> Self {
-        Self { kind, header, offset: 0, groups: BTreeMap::new(), consumers: BTreeMap::new() }
+    /// Begins a collection with this top record and header, as it is at some time.
+    pub fn new(top: &undb_sdk::Record, header: Bytes, now_ms: u64) -> Self {
+        let expired_by_ms = super::has_expiring_fields(top).then_some(now_ms);
+        Self {
+            kind: top.kind,
+            header,
+            expired_by_ms,
+            offset: 0,
+            groups: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+        }
     }
 
     /// Returns the pieces for the next entries.
@@ -52,6 +74,15 @@ impl RdbPieces {
             }
         }
         Ok(vec![match self.kind {
+            KIND_HASH => {
+                let mut fields: Vec<Field> = elements
+                    .into_iter()
+                    .map(Field::decode)
+                    .collect::<Option<_>>()
+                    .ok_or(Failure::CORRUPT_COLLECTION)?;
+                fields.retain(|field| field.lives_at(self.expired_by_ms.unwrap_or(0)));
+                hash_value(fields, self.expired_by_ms.is_some())
+            }
             KIND_LIST => Value::List(elements.into_iter().map(|(_, element)| element).collect()),
             KIND_SET => Value::Set(elements.iter().map(|(key, _)| unhashed(key)).collect()),
             KIND_SORTED_SET => Value::SortedSet(scored(elements)),
@@ -66,7 +97,7 @@ impl RdbPieces {
     /// Returns the last pieces, of which there is at least one.
     pub fn finish(mut self) -> Result<Vec<Value>, Failure> {
         match self.kind {
-            KIND_LIST | KIND_SET | KIND_SORTED_SET => self.convert(Vec::new()),
+            KIND_HASH | KIND_LIST | KIND_SET | KIND_SORTED_SET => self.convert(Vec::new()),
             KIND_STREAM => Ok(vec![Value::Stream(self.stream_state().ok_or(Failure::CORRUPT_COLLECTION)?)]),
             _ => {
                 let zeros = self.string_len().and_then(|len| self.zeros_up_to(len));

@@ -1,75 +1,94 @@
-//! A collection whose records come from a scan, and which replaces a key of a table.
+//! A value whose records come from a scan, and which replaces a key of a table.
 
-use super::PageId;
-use super::node::{Link, Node, take_sized};
+use super::top::{REGISTERED, Top};
+use super::{Hash, Header, KIND_HASH, PageId, Walk};
+use crate::Failure;
 use crate::command::{Context, Outcome, top};
 use crate::resp::Reply;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use std::collections::HashMap;
-use undb_sdk::{Batch, Key, Mutation, PutOptions};
+use undb_sdk::{Key, Mutation, PutOptions};
+use undb_types::FORMAT_LEVEL;
+use undb_types::redis_kind::{GENERATION, RUNS_VERSION};
 
-/// Offsets in the top record, whose format is described in `head`.
-const REGISTERED: usize = 17;
-
-/// A top record and the pages that it refers to.
-pub struct ScannedCollection {
-    head: Bytes,
-    generation: u64,
-    pages: Vec<(u64, Bytes)>,
+/// A whole collection or paged string.
+pub enum ScannedCollection {
+    /// A top record and the pages that it refers to.
+    Tree(Bytes, Vec<(u64, Bytes)>),
+    /// The names and values of a hash in the old form.
+    Fields(Vec<(Bytes, Bytes)>),
 }
 
-/// Returns the generation and the roots of a top record, or `None` if the value is not one.
-fn decode(head: &Bytes) -> Option<(u64, Vec<Node>)> {
-    let generation = head.strip_prefix(&[super::head::VERSION])?.try_get_u64().ok()?;
-    let (mut rest, mut roots) = (head.get(REGISTERED + 1..)?, Vec::new());
-    let _header = take_sized(&mut rest)?;
-    while !rest.is_empty() || roots.is_empty() {
-        roots.push(Node::decode(&head.slice_ref(take_sized(&mut rest)?))?);
-    }
-    Some((generation, roots))
+fn old_header(kind: u32, value: &[u8]) -> Option<Header> {
+    Header::decode(value).filter(|_| kind == KIND_HASH)
 }
 
 impl ScannedCollection {
     /// Returns true if the value is that of a collection's top record.
-    pub fn is_head(value: &Bytes) -> bool {
-        decode(value).is_some()
+    pub fn is_head(kind: u32, value: &Bytes) -> bool {
+        old_header(kind, value).is_some() || Top::decode(kind, value).is_some()
     }
 
-    /// Returns true if two top records describe the same content. Pages never change, and a copy keeps their numbers.
+    /// Returns true if two top records of trees describe the same content. Pages never change, and a copy keeps their numbers.
     pub fn has_same_roots(one: &[u8], other: &[u8]) -> bool {
-        one.get(REGISTERED + 1..) == other.get(REGISTERED + 1..)
+        one.get(REGISTERED + 1..)
+            .is_some_and(|roots| !roots.is_empty() && Some(roots) == other.get(REGISTERED + 1..))
     }
 
-    /// Takes the pages of the collection `key` from `parts`. Returns `None` if one is missing or corrupt.
-    pub fn assemble(key: &Bytes, head: Bytes, mut parts: HashMap<Key, Bytes>) -> Option<Self> {
-        let ((generation, mut unvisited), mut pages) = (decode(&head)?, Vec::new());
-        while let Some(node) = unvisited.pop() {
-            let Node::Branch(branch) = node else { continue };
-            for child in branch.children {
-                let Link::Stored(number) = child.link else { return None };
-                let page = parts.remove(&PageId { generation, number }.key(key))?;
-                unvisited.push(Node::decode(&page).filter(|node| node.len() == child.len)?);
-                pages.push((number, page));
-            }
+    /// Takes the pages or fields of the collection `key` from `parts`. Returns `None` if one is missing or corrupt.
+    pub fn assemble(key: &Bytes, kind: u32, head: Bytes, mut parts: HashMap<Key, Bytes>) -> Option<Self> {
+        if let Some(header) = old_header(kind, &head) {
+            let prefix = header.prefix();
+            let own = parts.into_iter().filter(|(key, _)| key.sort.starts_with(&prefix));
+            let fields: Vec<_> = own.map(|(key, value)| (key.sort.slice(prefix.len()..), value)).collect();
+            return (!fields.is_empty() && fields.len() as u64 == header.len).then_some(Self::Fields(fields));
         }
-        Some(Self { head, generation, pages })
+        let (generation, mut walk, mut pages) =
+            (Top::decode(kind, &head)?.generation, Walk::new(kind, &head)?, Vec::new());
+        loop {
+            walk.entries();
+            let start = pages.len();
+            for (number, _) in walk.next_pages(256) {
+                pages.push((number, parts.remove(&PageId { generation, number }.key(key))?));
+            }
+            if pages.len() == start {
+                return Some(Self::Tree(head, pages));
+            }
+            walk.supply(pages[start..].iter().map(|(_, page)| page)).ok()?;
+        }
     }
 
     /// Replaces whatever the key holds, inside a transaction. `options` are those of the top record.
     pub async fn replace(&self, cx: &Context, key: &Bytes, options: PutOptions) -> Outcome {
-        let (staged, has_pages) = (cx.transaction()?, !self.pages.is_empty());
-        // The collector may be removing the pages of the original generation, so only a single new record keeps it.
-        let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
-        let generation = if is_absent && !has_pages { self.generation } else { rand::random() };
-        let mut head = self.head.to_vec();
-        head[undb_types::redis_kind::GENERATION].copy_from_slice(&generation.to_be_bytes());
-        head[REGISTERED] = has_pages.into();
-        if has_pages {
-            staged.replace_pages(key, generation, self.pages.clone(), Vec::new())?;
-            staged.register(key, generation);
+        let (mut head, pages) = match self {
+            Self::Tree(head, pages) => (head.to_vec(), pages),
+            Self::Fields(fields) => {
+                let mut hash = Hash::new(cx, key)?;
+                hash.expire(options.expiry).await?;
+                hash.change(
+                    fields.iter().map(|(name, value)| (name.clone(), Some((value.clone(), 0)))).collect(),
+                )
+                .await?;
+                return hash.save().await.map(|()| Reply::OK);
+            }
+        };
+        if head[0] == RUNS_VERSION && cx.whole.format_level() < FORMAT_LEVEL {
+            return Err(Failure::new(format!(
+                "ERR the Redis value `{:.200}` has format level {FORMAT_LEVEL}; finalize the upgrade of this cluster and of its \
+                 linked sites, or export the source as an RDB file",
+                key.escape_ascii().to_string()
+            )));
         }
-        cx.remove(key).await?;
-        cx.keys.write(Batch::new().and(Mutation::put_with(top(key), Bytes::from(head), options))).await?;
-        Ok(Reply::OK)
+        // The collector may be removing the pages of the original generation, so only a single new record keeps it.
+        if !pages.is_empty() || cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_some() {
+            let (staged, generation) = (cx.transaction()?, rand::random::<u64>());
+            head[GENERATION].copy_from_slice(&generation.to_be_bytes());
+            if !pages.is_empty() {
+                staged.replace_pages(key, generation, pages.clone(), Vec::new())?;
+                staged.register(key, generation);
+            }
+        }
+        head[REGISTERED] = (!pages.is_empty()).into();
+        cx.overwrite(vec![Mutation::put_with(top(key), Bytes::from(head), options)]).await.map(|_| Reply::OK)
     }
 }

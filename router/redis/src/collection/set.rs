@@ -38,16 +38,6 @@ pub(super) async fn scan(tree: &mut Tree, cursor: u64, count: u64) -> Result<(Ve
     Ok((entries, if end == tree.len() { 0 } else { next }))
 }
 
-/// Returns the entries at some positions, in that order.
-pub(super) async fn at(tree: &mut Tree, positions: &[u64]) -> Result<Vec<Entry>, Failure> {
-    let mut sorted = positions.to_vec();
-    sorted.sort_unstable();
-    sorted.dedup();
-    let runs = sorted.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len() as u64);
-    let entries = tree.ranges(&runs.collect::<Vec<_>>()).await?;
-    Ok(positions.iter().filter_map(|at| entries.get(sorted.binary_search(at).ok()?).cloned()).collect())
-}
-
 /// An open set.
 pub struct Set {
     head: Head,
@@ -86,12 +76,12 @@ impl Set {
 
     /// Returns the members in a range of the set's own order.
     pub async fn range(&mut self, positions: Range<u64>) -> Result<Vec<Bytes>, Failure> {
-        Ok(members(self.tree.range(positions).await?))
+        Ok(members(self.tree.unordered(&[positions]).await?))
     }
 
     /// Returns the members at some positions of the set's own order.
     pub async fn at(&mut self, positions: &[u64]) -> Result<Vec<Bytes>, Failure> {
-        Ok(members(at(&mut self.tree, positions).await?))
+        Ok(members(self.tree.sample(positions).await?))
     }
 
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.

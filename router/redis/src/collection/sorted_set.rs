@@ -9,7 +9,7 @@
 use super::KIND_SORTED_SET;
 use super::head::Head;
 use super::node::Entry;
-use super::set::{at, hashed, scan, unhashed};
+use super::set::{hashed, scan, unhashed};
 use super::tree::Tree;
 use crate::Failure;
 use crate::command::Context;
@@ -78,9 +78,9 @@ impl SortedSet {
         Ok(scored(self.by_score.range(ranks).await?))
     }
 
-    /// Returns the members at some ranks.
-    pub async fn at(&mut self, ranks: &[u64]) -> Result<Vec<Scored>, Failure> {
-        Ok(scored(at(&mut self.by_score, ranks).await?))
+    /// Returns the members at some positions of an arbitrary order.
+    pub async fn at(&mut self, positions: &[u64]) -> Result<Vec<Scored>, Failure> {
+        Ok(scored(self.by_score.sample(positions).await?))
     }
 
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
@@ -108,7 +108,7 @@ impl SortedSet {
     /// Returns the number of members that sort before a name. Their order by score must also be that of their names.
     pub async fn count_before(&mut self, name: &[u8]) -> Result<u64, Failure> {
         let (mut low, mut high) = (0, self.len());
-        let ends = self.at(&[0, high.saturating_sub(1)]).await?;
+        let ends = [self.range(0..1).await?, self.range(high.saturating_sub(1)..high).await?].concat();
         if let [(_, lowest), (_, highest)] = ends[..]
             && lowest == highest
         {

@@ -2,6 +2,11 @@
 //!
 //! An operation first walks the tree without changing it, and fetches the pages that the walk lacked, one level in each round.
 //! A change then works on what is in memory. Nodes are split only when the tree is saved, and removed only when they are empty.
+//!
+//! A tree that is being filled has further roots, called runs (`runs.rs`). Its entries are those of all its roots.
+
+mod order;
+mod runs;
 
 use super::PageId;
 use super::node::{Branch, Change, Child, Entry, Link, Node, PAGE_BYTES};
@@ -9,7 +14,7 @@ use crate::Failure;
 use crate::command::ANSWER_BYTES_MAX;
 use crate::staged::Staged;
 use bytes::Bytes;
-use std::collections::HashMap;
+use foldhash::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -18,6 +23,8 @@ const ENTRY_BYTES: usize = 32;
 /// Corrupt pages that refer to one page many times could make a walk endless.
 const STEPS_MAX: u64 = 10_000_000;
 const SMALL_PAGE_LEN_MIN: u64 = 8;
+/// The root of a run is kept small, because every write of the collection rewrites it.
+const RUN_ROOT_BYTES_MAX: usize = 256;
 
 /// Where the pages of a collection are.
 #[derive(Clone)]
@@ -28,8 +35,10 @@ pub struct Home {
 }
 
 pub struct Tree {
-    root: Node,
+    /// The main tree, and then its runs.
+    roots: Vec<Node>,
     pages: Pages,
+    may_add_runs: bool,
 }
 
 struct Pages {
@@ -130,25 +139,23 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn find<T>(
-        &mut self,
-        node: &'a Node,
-        items: &[T],
-        key: fn(&T) -> &[u8],
-        out: &mut HashMap<Bytes, Bytes>,
-    ) {
+    fn ranks(&mut self, roots: &'a [Node], key: &[u8]) -> u64 {
+        roots.iter().map(|root| self.rank(root, key)).sum()
+    }
+
+    fn find<T>(&mut self, node: &'a Node, items: &[T], key: fn(&T) -> &[u8], found: &mut impl FnMut(Entry)) {
         match node {
             Node::Leaf(leaf) => {
                 let mut slots = leaf.slots().peekable();
                 for wanted in items.iter().map(key) {
                     while slots.next_if(|slot| slot.key < wanted).is_some() {}
-                    out.extend(slots.next_if(|slot| slot.key == wanted).map(|slot| leaf.entry(&slot)));
+                    slots.next_if(|slot| slot.key == wanted).iter().for_each(|slot| found(leaf.entry(slot)));
                 }
             }
             Node::Branch(branch) => {
                 for (index, group) in by_child(branch, items, key) {
                     if let Some(child) = self.child(branch, index) {
-                        self.find(child, group, key, out);
+                        self.find(child, group, key, found);
                     }
                 }
             }
@@ -275,16 +282,33 @@ fn store_children(node: &mut Node, added: &mut Vec<(u64, Bytes)>) {
 }
 
 impl Tree {
-    pub fn new(home: Home, root: Node) -> Self {
-        Self { root, pages: Pages { home, loaded: HashMap::new(), replaced: Vec::new() } }
+    /// There must be at least one root.
+    pub fn new(home: Home, roots: Vec<Node>, may_add_runs: bool) -> Self {
+        Self { roots, pages: Pages { home, loaded: HashMap::default(), replaced: Vec::new() }, may_add_runs }
     }
 
     pub fn len(&self) -> u64 {
-        self.root.len()
+        self.roots.iter().map(Node::len).sum()
+    }
+
+    /// Returns the size of its entries if they are in one leaf.
+    pub fn flat_bytes(&self) -> Option<usize> {
+        match &self.roots[..] {
+            [leaf @ Node::Leaf(_)] => Some(leaf.bytes()),
+            _ => None,
+        }
+    }
+
+    /// Frees the pages that it has read, for a caller that passes through a large tree.
+    pub fn forget_pages(&mut self) {
+        self.pages.loaded.clear();
     }
 
     /// Repeats a walk until it has found all its pages in memory.
-    async fn read<T>(&mut self, visit: impl for<'a> Fn(&mut Walk<'a>, &'a Node) -> T) -> Result<T, Failure> {
+    async fn read<T>(
+        &mut self,
+        visit: impl for<'a> Fn(&mut Walk<'a>, &'a [Node]) -> T,
+    ) -> Result<T, Failure> {
         loop {
             let Home { staged, key, generation } = &self.pages.home;
             let id = |number: u64| PageId { generation: *generation, number };
@@ -292,7 +316,7 @@ impl Tree {
                 let loaded = &self.pages.loaded;
                 let mut walk =
                     Walk { loaded, missing: Vec::new(), parent: None, steps: 0, bytes: 0, is_corrupt: false };
-                let found = visit(&mut walk, &self.root);
+                let found = visit(&mut walk, &self.roots);
                 if walk.is_corrupt {
                     return Err(Failure::CORRUPT_COLLECTION);
                 } else if walk.bytes > ANSWER_BYTES_MAX {
@@ -318,16 +342,25 @@ impl Tree {
 
     /// Returns the entries at a range of positions.
     pub async fn range(&mut self, range: Range<u64>) -> Result<Vec<Entry>, Failure> {
-        self.ranges(&[range]).await
+        if self.roots.len() == 1 || range.is_empty() || range.start >= self.len() {
+            return self.unordered(&[range]).await;
+        }
+        self.read(|walk, roots| walk.ordered_range(roots, range.clone())).await
     }
 
-    /// Returns the entries at several ranges of positions, one range after the other.
-    pub async fn ranges(&mut self, ranges: &[Range<u64>]) -> Result<Vec<Entry>, Failure> {
-        self.read(|walk, root| {
-            let mut found = Vec::new();
+    /// Returns the entries at several ranges of positions, one range after the other. These positions count through one run after
+    /// the other, which is cheaper than the order of the keys.
+    pub async fn unordered(&mut self, ranges: &[Range<u64>]) -> Result<Vec<Entry>, Failure> {
+        self.read(|walk, roots| {
+            let (mut found, lens) = (Vec::new(), roots.iter().map(Node::len).collect::<Vec<u64>>());
             for range in ranges {
-                if walk.bytes <= ANSWER_BYTES_MAX {
-                    walk.range(root, range.clone(), &mut found);
+                let mut start = 0;
+                for (root, len) in roots.iter().zip(&lens) {
+                    let part = range.start.saturating_sub(start)..range.end.saturating_sub(start).min(*len);
+                    if !part.is_empty() && walk.bytes <= ANSWER_BYTES_MAX {
+                        walk.range(root, part, &mut found);
+                    }
+                    start += len;
                 }
             }
             found
@@ -335,25 +368,39 @@ impl Tree {
         .await
     }
 
+    /// Returns the entries at some positions of `unordered`, in that order.
+    pub async fn sample(&mut self, positions: &[u64]) -> Result<Vec<Entry>, Failure> {
+        let mut sorted = positions.to_vec();
+        sorted.sort_unstable();
+        sorted.dedup();
+        let ranges = sorted.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len() as u64);
+        let entries = self.unordered(&ranges.collect::<Vec<_>>()).await?;
+        Ok(positions.iter().filter_map(|at| entries.get(sorted.binary_search(at).ok()?).cloned()).collect())
+    }
+
     /// Returns the number of entries with a smaller key.
     pub async fn rank(&mut self, key: &[u8]) -> Result<u64, Failure> {
-        self.read(|walk, root| walk.rank(root, key)).await
+        self.read(|walk, roots| walk.ranks(roots, key)).await
     }
 
     /// Returns the positions of the keys from `start` up to, but not including, `end`.
     pub async fn between(&mut self, start: &[u8], end: &[u8]) -> Result<Range<u64>, Failure> {
-        let (start, end) = self.read(|walk, root| (walk.rank(root, start), walk.rank(root, end))).await?;
+        let (start, end) =
+            self.read(|walk, roots| (walk.ranks(roots, start), walk.ranks(roots, end))).await?;
         Ok(start..end.max(start))
     }
 
+    /// Returns the values of the keys that exist, each with the index of its root.
     async fn find<T: Sync>(
         &mut self,
         sorted: &[T],
         key: fn(&T) -> &[u8],
-    ) -> Result<HashMap<Bytes, Bytes>, Failure> {
-        self.read(|walk, root| {
-            let mut found = HashMap::new();
-            walk.find(root, sorted, key, &mut found);
+    ) -> Result<HashMap<Bytes, (usize, Bytes)>, Failure> {
+        self.read(|walk, roots| {
+            let mut found = HashMap::default();
+            for (index, root) in roots.iter().enumerate() {
+                walk.find(root, sorted, key, &mut |(key, value)| drop(found.insert(key, (index, value))));
+            }
             found
         })
         .await
@@ -364,7 +411,7 @@ impl Tree {
         let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         let found = self.find(&sorted, |key| key).await?;
-        Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+        Ok(keys.iter().map(|key| found.get(key).map(|(_, value)| value.clone())).collect())
     }
 
     /// Sets and removes keys. Of several changes of one key, the last one counts.
@@ -372,19 +419,26 @@ impl Tree {
         changes.reverse();
         changes.sort_by(|(a, _), (b, _)| a.cmp(b));
         changes.dedup_by(|(a, _), (b, _)| a == b);
-        self.find(&changes, |(key, _)| key).await?;
-        self.pages.merge(&mut self.root, &changes)?;
-        self.reset_if_empty();
+        if self.roots.len() > 1 || (self.may_add_runs && self.roots[0].height() > 0) {
+            return Box::pin(self.apply_with_runs(changes)).await;
+        } else if self.roots[0].height() > 0 {
+            self.find(&changes, |(key, _)| key).await?;
+        }
+        self.pages.merge(&mut self.roots[0], &changes)?;
+        self.drop_empty_trees();
         Ok(())
     }
 
-    /// Removes the entries at a range of positions. It reads no page that it removes as a whole, apart from branches.
+    /// Removes the entries at a range of positions. Without runs, it reads no leaf that it removes as a whole.
     pub async fn remove(&mut self, range: Range<u64>) -> Result<(), Failure> {
         let range = range.start..range.end.min(self.len());
-        if !range.is_empty() {
-            self.read(|walk, root| walk.outline(root, range.clone())).await?;
-            self.pages.remove(&mut self.root, range)?;
-            self.reset_if_empty();
+        if self.roots.len() > 1 {
+            let removed = self.range(range).await?;
+            self.apply(removed.into_iter().map(|(key, _)| (key, None)).collect()).await?;
+        } else if !range.is_empty() {
+            self.read(|walk, roots| walk.outline(&roots[0], range.clone())).await?;
+            self.pages.remove(&mut self.roots[0], range)?;
+            self.drop_empty_trees();
         }
         Ok(())
     }
@@ -394,53 +448,68 @@ impl Tree {
         let len = self.len();
         let neighbour = at.min(len.saturating_sub(1));
         self.range(neighbour..neighbour + 1).await?;
-        self.pages.splice(&mut self.root, at.min(len), u64::from(replace && at < len), values)
+        self.pages.splice(&mut self.roots[0], at.min(len), u64::from(replace && at < len), values)
     }
 
     /// Returns a tree with the same entries, all of whose pages are yet to be written.
     pub async fn copy_to(mut self, home: Home) -> Result<Self, Failure> {
-        self.read(|walk, root| walk.everything(root)).await?;
-        self.pages.change_everything(&mut self.root)?;
-        Ok(Self::new(home, self.root))
+        self.read(|walk, roots| roots.iter().for_each(|root| walk.everything(root))).await?;
+        self.roots.iter_mut().try_for_each(|root| self.pages.change_everything(root))?;
+        Ok(Self::new(home, self.roots, false))
     }
 
-    fn reset_if_empty(&mut self) {
-        if self.len() == 0 {
-            self.root = Node::default();
+    fn drop_empty_trees(&mut self) {
+        self.roots.retain(|root| root.len() > 0);
+        if self.roots.is_empty() {
+            self.roots.push(Node::default());
         }
     }
 
     /// Replaces a root that has one small child by that child, so that a collection that shrinks becomes one record again.
     async fn lower_root(&mut self) -> Result<(), Failure> {
-        while matches!(&self.root, Node::Branch(branch) if branch.children.len() == 1) {
-            let is_small = self.read(|walk, root| match root {
+        while matches!(&self.roots[0], Node::Branch(branch) if branch.children.len() == 1) {
+            let is_small = self.read(|walk, roots| match &roots[0] {
                 Node::Branch(branch) => walk.child(branch, 0).is_some_and(|only| only.bytes() <= PAGE_BYTES),
                 Node::Leaf(_) => false,
             });
-            let (true, Node::Branch(branch)) = (is_small.await?, &mut self.root) else { break };
+            let (true, Node::Branch(branch)) = (is_small.await?, &mut self.roots[0]) else { break };
             let mut only = Node::default();
             self.pages.change(&mut branch.children[0], |_, node| {
                 std::mem::swap(node, &mut only);
                 Ok(())
             })?;
-            self.root = only;
+            self.roots[0] = only;
         }
         Ok(())
     }
 
-    /// Stages the changed pages. Returns the encoded root, and whether it refers to pages.
-    pub async fn save(mut self) -> Result<(Bytes, bool), Failure> {
+    /// Hands the changed pages to the transaction. The main root may stay a leaf up to `leaf_bytes_max`.
+    pub async fn stage_pages(&mut self, leaf_bytes_max: usize) -> Result<(), Failure> {
         if !self.pages.replaced.is_empty() {
             self.lower_root().await?;
         }
-        let (mut root, mut added) = (self.root, Vec::new());
-        store_children(&mut root, &mut added);
-        while root.is_overfull() {
-            let height = root.height() + 1;
-            root = Node::Branch(Branch { height, children: store(root, Bytes::new(), &mut added) });
+        let (mut added, buffer) = (Vec::new(), self.has_buffer().then(|| self.roots.len() - 1));
+        for (index, root) in self.roots.iter_mut().enumerate().filter(|(index, _)| Some(*index) != buffer) {
+            store_children(root, &mut added);
+            while root.is_overfull(match (index, root.height()) {
+                (0, 0) => leaf_bytes_max,
+                (0, _) => PAGE_BYTES,
+                _ => RUN_ROOT_BYTES_MAX,
+            }) {
+                let height = root.height() + 1;
+                *root = Node::Branch(Branch {
+                    height,
+                    children: store(std::mem::take(root), Bytes::new(), &mut added),
+                });
+            }
         }
+        self.pages.loaded.clear();
         let Home { staged, key, generation } = &self.pages.home;
-        staged.replace_pages(key, *generation, added, self.pages.replaced)?;
-        Ok((root.encode(), root.height() > 0))
+        staged.replace_pages(key, *generation, added, std::mem::take(&mut self.pages.replaced))
+    }
+
+    /// Stages the changed pages, and returns the roots.
+    pub async fn save(mut self, leaf_bytes_max: usize) -> Result<Vec<Node>, Failure> {
+        self.stage_pages(leaf_bytes_max).await.map(|()| self.roots)
     }
 }

@@ -1,16 +1,12 @@
 //! RENAME and COPY. They run in a transaction, so both keys change at one moment.
 
 use super::args::{integer, is};
-use super::hash::expiry::mark_as_copying;
-use super::hash::new_hash;
-use super::model::{Hash, Item, field_name, same_expiry, top};
-use super::{Context, FIELDS_MAX, Outcome};
+use super::model::{Item, same_expiry, top};
+use super::{Context, Outcome};
 use crate::Failure;
-use crate::keyspace::Fields;
 use crate::resp::Reply;
-use crate::staged::Copied;
 use bytes::Bytes;
-use undb_sdk::{Batch, Mutation, PutOptions};
+use undb_sdk::{Mutation, PutOptions};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
@@ -80,64 +76,12 @@ async fn copied(
 }
 
 async fn put(cx: &Context, from: &Bytes, to: &Bytes, item: &Item) -> Result<(), Failure> {
-    let fields = match item {
-        Item::Hash(hash, _) => fields_for_commit(cx, from, *hash).await?,
-        _ => None,
-    };
-    cx.remove(to).await?;
-    let mut batch = Batch::new();
     match item {
-        Item::Absent => {}
+        Item::Absent => Ok(()),
         Item::Text(record) => {
             let options = PutOptions::new().kind(record.kind).expiry(same_expiry(record));
-            batch.push(Mutation::put_with(top(to), record.value.clone(), options));
+            cx.overwrite(vec![Mutation::put_with(top(to), record.value.clone(), options)]).await.map(drop)
         }
-        Item::Hash(hash, record) if fields.is_none() => {
-            batch.push(Box::pin(copy_ahead(cx, from, *hash, to)).await?.put(to, same_expiry(record)));
-        }
-        Item::Hash(hash, record) => {
-            let (made, expiry) = (new_hash(cx, to, hash.len).await?, same_expiry(record));
-            batch.push(Hash { len: hash.len, ..made }.put(to, expiry));
-            for (name, value) in fields.unwrap_or_default() {
-                batch.push(made.put_field(to, &name, value, made.field_expiry(expiry)));
-            }
-        }
-        Item::Collection(record) => {
-            crate::collection::copy(cx, record.kind, from, to).await?;
-            batch.push(Mutation::set_expiry(top(to), same_expiry(record)));
-        }
+        Item::Collection(record) => Box::pin(crate::collection::copy(cx, record, from, to)).await,
     }
-    cx.keys.write(batch).await.map(drop)
-}
-
-/// Returns the fields of a hash if the commit itself should write them.
-async fn fields_for_commit(
-    cx: &Context,
-    key: &Bytes,
-    hash: Hash,
-) -> Result<Option<Vec<(Bytes, Bytes)>>, Failure> {
-    if hash.len > FIELDS_MAX as u64 {
-        return Ok(None);
-    }
-    // A page also ends at a number of bytes.
-    let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from: None, values: true };
-    let (page, next) = cx.keys.fields(asked, FIELDS_MAX + 1).await?;
-    let fields = page.into_iter().map(|field| (field_name(&field.key.sort), field.record.value));
-    Ok(next.is_none().then(|| fields.collect()))
-}
-
-/// Writes the fields of a large hash before the commit, and returns the hash that has them.
-async fn copy_ahead(cx: &Context, from: &Bytes, hash: Hash, to: &Bytes) -> Result<Hash, Failure> {
-    let staged = cx.transaction()?;
-    if let Copied::To(copy) =
-        staged.copy_fields(from, hash, to).await.map_err(|failure| staged.fail(failure))?
-    {
-        return Ok(copy);
-    }
-    // These commits need lanes of their own, because this transaction may occupy the lane of the key.
-    let keys = staged.outside();
-    let outside =
-        Context { whole: keys.clone(), keys, staged: None, collections: Default::default(), ..cx.clone() };
-    mark_as_copying(&outside, from, hash).await.map_err(|failure| staged.fail(failure))?;
-    Err(staged.repeat())
 }

@@ -3,7 +3,7 @@
 mod read;
 mod write;
 
-pub use write::{Existing, restore_hash, restore_value};
+pub use write::{Existing, restore_value, single_record};
 
 use super::args::{Unit, expire_at, expiry, integer, is};
 use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
@@ -17,11 +17,11 @@ use undb_sdk::Expiry;
 /// The most memory that a decoded payload may take. A small payload can expand a great deal.
 const DECODED_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 
-/// The commands of this module. They open their own transactions, because a large hash does not fit into one.
+/// The commands of this module.
 pub fn commands() -> Vec<Command> {
     super::table::command_list! {
-        "dump" 2 (1,1,1) Reads dump; "restore" -4 (1,1,1) Writes restore;
-        "restore-asking" -4 (1,1,1) Writes restore;
+        "dump" 2 (1,1,1) Snapshot [AnySite] dump; "restore" -4 (1,1,1) Atomic restore;
+        "restore-asking" -4 (1,1,1) Atomic restore;
     }
 }
 

@@ -1,7 +1,6 @@
 //! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
 //! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-redis docs` writes its tables anew.
 
-use super::hash::{PART_BYTES_MAX, PART_LEN_MAX};
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX};
 use super::{ANSWER_BYTES_MAX, commands};
 use crate::staged::PAGES_BYTES_MAX;
@@ -11,7 +10,7 @@ use undb_types::{TRANSACTION_BYTES_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECOR
 /// A group of commands: name, words, and what differs; empty: nothing.
 type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
-const WALKS: &str = "Reads every key in the table.";
+const WALKS: &str = "The stores read every key in the table, and return those that match.";
 const COPIES: &str = "It copies the value.";
 const SCANS: &str = "The cursor never expires.";
 const CHOOSES: &str = "A negative count is at most 1,000,000.";
@@ -31,7 +30,7 @@ const GROUPS: &[Group] = &[
             ("mget", "key ...", "Past the limits below, it reads a snapshot, and fails if it gets none."),
             ("mset", "key value ...", "Past the limits below, it fails without effect."),
             ("msetnx", "key value ...", ""),
-            ("append", "key value", ""),
+            ("append", "key value", "See `SETRANGE`."),
             ("strlen", "key", ""),
             ("getrange", "key start end", ""),
             ("substr", "key start end", ""),
@@ -74,7 +73,11 @@ const GROUPS: &[Group] = &[
     (
         "Serialization",
         &[
-            ("dump", "key", "The payload is not compressed. The key must fit into one reply."),
+            (
+                "dump",
+                "key",
+                "The payload is not compressed. The key must fit into one reply. Expiring fields need Redis 7.4.",
+            ),
             (
                 "restore",
                 "key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds|FREQ frequency]",
@@ -126,8 +129,17 @@ const GROUPS: &[Group] = &[
             ("hstrlen", "key field", ""),
             ("hincrby", "key field amount", ""),
             ("hincrbyfloat", "key field amount", ""),
-            ("hrandfield", "key [count [WITHVALUES]]", "Reads the whole hash."),
+            ("hrandfield", "key [count [WITHVALUES]]", CHOOSES),
             ("hscan", "key cursor [MATCH pattern] [COUNT n]", "Cursors are limited as for `SCAN`."),
+            ("hexpire", "key seconds [NX|XX|GT|LT] FIELDS count field ...", "As in Redis 7.4."),
+            ("hpexpire", "key ms [NX|XX|GT|LT] FIELDS count field ...", ""),
+            ("hexpireat", "key seconds [NX|XX|GT|LT] FIELDS count field ...", ""),
+            ("hpexpireat", "key ms [NX|XX|GT|LT] FIELDS count field ...", ""),
+            ("httl", "key FIELDS count field ...", ""),
+            ("hpttl", "key FIELDS count field ...", ""),
+            ("hexpiretime", "key FIELDS count field ...", ""),
+            ("hpexpiretime", "key FIELDS count field ...", ""),
+            ("hpersist", "key FIELDS count field ...", ""),
         ],
     ),
     (
@@ -299,7 +311,11 @@ const GROUPS: &[Group] = &[
                  newer cursors have displaced it.",
             ),
             ("keys", "pattern", WALKS),
-            ("dbsize", "", "Reads every key. Expired keys are not counted."),
+            (
+                "dbsize",
+                "",
+                "Reads counters. In a large shard they include keys that have just expired, as in Redis.",
+            ),
             ("randomkey", "", "Picks one of the first 1,000 keys."),
             ("flushdb", "[ASYNC|SYNC]", "Not atomic. Also deletes records written through other APIs."),
             ("flushall", "[ASYNC|SYNC]", "Runs `FLUSHDB` on every numbered table of this proxy."),
@@ -420,26 +436,16 @@ fn tables() -> String {
     let kib = |bytes: usize| format!("{} KiB", bytes >> 10);
     let mib = |bytes: usize| format!("{} MiB", bytes >> 20);
     for (what, max) in [
-        (
-            "Key, plus the field name in a hash (zero bytes and the hash tag count twice)",
-            "65,500 bytes".to_owned(),
-        ),
+        ("Key (zero bytes and the hash tag count twice)", "65,500 bytes".to_owned()),
         ("Value", mib(VALUE_BYTES_MAX)),
-        ("String that `SETBIT`, `BITFIELD`, `SETRANGE` or `RESTORE` makes", mib(STRING_BYTES_MAX)),
+        ("String that `APPEND`, `SETBIT`, `BITFIELD`, `SETRANGE` or `RESTORE` makes", mib(STRING_BYTES_MAX)),
         (
             "Part of a string that one command reads, not counting runs of zeros for `BITCOUNT` and `BITPOS`",
             mib(READ_BYTES_MAX),
         ),
-        ("Value in a hash", format!("Just under {}", mib(VALUE_BYTES_MAX))),
-        (
-            "Fields that one command changes in place",
-            format!("{PART_LEN_MAX}, with {} in total", mib(PART_BYTES_MAX)),
-        ),
+        ("Value in a hash", mib(VALUE_BYTES_MAX)),
         ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
-        (
-            "Records that a transaction or script watches, reads and writes, counting each key and each field of a hash",
-            LARGE_BATCH_LEN_MAX.to_string(),
-        ),
+        ("Records that a transaction or script watches, reads and writes", LARGE_BATCH_LEN_MAX.to_string()),
         ("Strings and fields written by a transaction or script", mib(VALUE_BYTES_MAX)),
         (
             "Keys of `MSETNX`, `MSET` and `DEL`, and of `MGET` or `EXISTS` without a snapshot",
@@ -490,8 +496,10 @@ fn a_key_may_be_as_long_as_the_docs_say() {
     use crate::layout::placed;
     use undb_types::Partitioning::Hash;
 
-    // What takes most: a field of a hash, in a table with hash partitioning.
-    let encoded = |key: String| placed(super::model::Hash::fresh().field(&key.into(), b"f")).encode(Hash);
+    // What takes most: a page, in a table with hash partitioning.
+    let encoded = |key: String| {
+        placed(crate::collection::PageId { generation: 1, number: 1 }.key(&key.into())).encode(Hash)
+    };
     let tagged = |len: usize| format!("{{{}}}", "t".repeat(len));
     for key in ["k".repeat(65_499), "\0".repeat(32_749), tagged(32_748)] {
         assert!(encoded(key).is_ok());

@@ -10,7 +10,6 @@ mod merge;
 pub use lane::Lanes;
 
 use super::contender::{Contender, PATIENCE};
-use super::model::Item;
 use super::transaction::same_slot;
 use super::{Context, Outcome};
 use crate::Failure;
@@ -23,7 +22,7 @@ use lane::Route;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_runtime::trace::{self, TraceContext};
-use undb_sdk::{Mutation, SiteSession, merged_writes};
+use undb_sdk::{ErrorCode, Mutation, SiteSession, merged_writes};
 use undb_types::KeyRange;
 
 const GROUP_LEN_MAX: usize = 128;
@@ -40,8 +39,6 @@ pub struct Job {
     cx: Context,
     /// The keys that it names, each with whether it probably needs the value.
     keys: Vec<(Bytes, bool)>,
-    /// The fields of its first key that it reads if the key is a hash, each with whether it needs the value.
-    fields: Vec<(Bytes, bool)>,
     /// What it adds, if it is an increment.
     amount: i64,
     /// What it writes, if it is a pipeline's plain puts.
@@ -57,10 +54,14 @@ pub struct Job {
 impl Job {
     /// Creates a job. In an active-active table it runs at the primary site.
     pub fn new(cx: Context, keys: Vec<(Bytes, bool)>, work: Work) -> Self {
+        Self::at_any_site(cx.at_primary_if(true), keys, work)
+    }
+
+    /// Creates a job that runs at the site of its context.
+    pub fn at_any_site(cx: Context, keys: Vec<(Bytes, bool)>, work: Work) -> Self {
         Self {
-            cx: cx.at_primary_if(true),
+            cx,
             keys,
-            fields: Vec::new(),
             amount: 0,
             puts: Vec::new(),
             work,
@@ -72,11 +73,6 @@ impl Job {
 
     fn names(&self) -> Vec<Bytes> {
         self.keys.iter().map(|(key, _)| key.clone()).collect()
-    }
-
-    /// Names fields of a hash, so that a group can read those of all its jobs at once.
-    pub fn with_fields(self, names: &[Bytes], values: bool) -> Self {
-        Self { fields: names.iter().map(|name| (name.clone(), values)).collect(), ..self }
     }
 
     /// Returns a copy of the first key that does not keep the connection's input in memory.
@@ -93,7 +89,7 @@ impl Job {
         }
     }
 
-    /// Runs a job on one string or hash in the lane of that key, or inside its context's transaction if there is one.
+    /// Runs a job on one string in the lane of that key, or inside its context's transaction if there is one.
     pub async fn run_on_key(self) -> Outcome {
         if self.cx.is_staged() {
             return (self.work)(self.cx.clone()).await;
@@ -133,6 +129,11 @@ impl Job {
             Attempt::Answered(outcomes) | Attempt::Unreadable(outcomes) => Some(only(outcomes)),
             Attempt::Conflict(..) | Attempt::Fewer(_) => None,
         }
+    }
+
+    /// Runs the job in a transaction that no other job shares.
+    pub async fn run_alone(self) -> Outcome {
+        self.run_watching(Arc::default()).await
     }
 
     /// Runs the job unless a watched record has changed, in which case the reply is a null array.
@@ -225,14 +226,6 @@ async fn prefetch(jobs: &[Job], staged: &Arc<Staged>, only_reads: bool) {
                 .await
         }
     }
-    // Jobs that name fields run in the lane of their key, so they all have the same key.
-    let Some(job) = jobs.iter().find(|job| jobs.len() > 1 && !job.fields.is_empty()) else { return };
-    let key = job.first_key();
-    let Ok(Item::Hash(hash, _)) = job.cx.inside(staged).item(&key).await else { return };
-    for values in [true, false] {
-        let names = jobs.iter().flat_map(|job| &job.fields).filter(|(_, needs_value)| *needs_value == values);
-        staged.prefetch_records(names.map(|(name, _)| hash.field(&key, name)).collect(), values, false).await;
-    }
 }
 
 async fn attempt(
@@ -248,12 +241,10 @@ async fn attempt(
     }
     staged.allow_read_ahead((jobs.len() - 1) * READ_AHEAD_PAGES_PER_JOB);
     prefetch(jobs, &staged, contender.only_reads()).await;
-    let attempt = stage_and_commit(cx, jobs, staged.clone()).await;
-    staged.remove_unused_copies().await;
-    attempt
+    stage_and_commit(cx, jobs, staged, contender.pins_keys()).await
 }
 
-async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>) -> Attempt {
+async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>, may_pin: bool) -> Attempt {
     if let Some(failure) = staged.failure().filter(|failure| !is_refusal(failure)) {
         return Attempt::Unreadable(vec![Err(failure); jobs.len()]);
     }
@@ -301,6 +292,8 @@ async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>) -> At
         Ok(Committed::Done) => Attempt::Answered(outcomes),
         Ok(Committed::Lost) => Attempt::Answered(vec![Ok(Reply::NullArray)]),
         Ok(Committed::Again) => conflict(),
+        // It has read more records than can be checked.
+        Err(Failure(_, ErrorCode::TooLarge, _)) if may_pin => conflict(),
         Err(failure) if jobs.len() > 1 && is_refusal(&failure) => Attempt::Fewer(jobs.len() / 2),
         Err(failure) => Attempt::Answered(vec![Err(failure); jobs.len()]),
     }

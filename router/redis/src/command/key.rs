@@ -1,11 +1,10 @@
 //! Commands on keys of any type.
 
 use super::args::{self, Unit, expire_at, integer, is};
-use super::hash::expiry::{convert_in_steps, expire_hash, expire_in_steps};
-use super::model::{HashFormat, KEYS_MAX, KIND_HASH, top, type_name};
-use super::{Contender, Context, Outcome};
+use super::model::{KEYS_MAX, top, type_name};
+use super::{Context, Outcome};
 use crate::Failure;
-use crate::collection::KIND_STREAM;
+use crate::collection::{Hash, KIND_HASH, KIND_STREAM, has_expiring_fields, is_old_hash, key_expiry};
 use crate::resp::Reply;
 use bytes::Bytes;
 use undb_sdk::{Batch, Expiry, Mutation, Record, limit_quota_waits};
@@ -18,17 +17,13 @@ pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
     if let Some(staged) = &cx.staged {
         return staged.probe(delete(cx.clone(), keys)).await;
     }
-    // This read saves a hash a write that the store would refuse.
-    if keys.len() == 1 && cx.heads(&keys).await?.pop().flatten().is_some_and(|head| head.kind == KIND_HASH) {
-        return cx.job(&args[1], move |cx| delete(cx, keys.clone())).run_on_key().await;
-    }
     delete(cx, keys).await
 }
 
 /// Deletes distinct keys, and replies how many existed.
 async fn delete(cx: Context, keys: Vec<Bytes>) -> Outcome {
     let deletes = || -> Vec<Mutation> { keys.iter().map(|key| Mutation::delete(top(key))).collect() };
-    let changes = cx.overwrite_together(&keys, &deletes).await?;
+    let changes = cx.overwrite_together(&deletes).await?;
     let mut existed = 0;
     for (key, _) in keys.iter().zip(changes).filter(|(_, change)| change.existed) {
         existed += 1;
@@ -62,9 +57,22 @@ pub async fn kind(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::Simple(head.map_or("none", |record| type_name(&record))))
 }
 
+/// Returns the top record of a key, with the key's own expiry. Only that of a hash has its value.
+async fn with_own_expiry(
+    cx: &Context,
+    key: &Bytes,
+    is_needed: fn(&Record) -> bool,
+) -> Result<Option<Record>, Failure> {
+    let mut head = cx.heads(std::slice::from_ref(key)).await?.pop().flatten();
+    if head.as_ref().is_some_and(|head| head.kind == KIND_HASH && is_needed(head)) {
+        head = cx.keys.get(vec![top(key)], true).await?.pop().flatten();
+    }
+    Ok(head.map(|record| Record { expire_at_ms: key_expiry(&record), ..record }))
+}
+
 /// TTL, PTTL, EXPIRETIME, PEXPIRETIME
 async fn expiry(cx: Context, key: &Bytes, unit: Unit, relative: bool) -> Outcome {
-    let Some(record) = cx.heads(std::slice::from_ref(key)).await?.pop().flatten() else {
+    let Some(record) = with_own_expiry(&cx, key, |head| head.expire_at_ms != 0).await? else {
         return Ok(Reply::Int(-2));
     };
     if record.expire_at_ms == 0 {
@@ -175,37 +183,15 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
     .await
 }
 
-/// The reply of the transaction in `change_expiry` if a hash has too many expiring fields for it. Nothing has changed.
-const NEEDS_STEPS: Reply = Reply::Int(-1);
-
 /// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970.
-///
-/// The write always names the version that was read. Otherwise it could reach a hash that has just replaced the key, whose
-/// fields would then expire before it does.
 async fn change_expiry(
     cx: Context,
     key: &Bytes,
     expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool + Copy + Send + Sync + 'static,
 ) -> Outcome {
-    let (is_alone, mut contender) = (!cx.is_staged(), Contender::without_turn());
-    loop {
-        let name = key.clone();
-        let work = move |cx: Context| stage_expiry(cx, name.clone(), expiry, wanted, is_alone);
-        let reply = cx.job(key, work).run_on_key().await?;
-        if reply != NEEDS_STEPS {
-            return Ok(reply);
-        }
-        // A user without rights to the registry can continue a conversion that a proxy has begun.
-        if cx.allows_large_hashes().await
-            || cx.hash_at(key).await?.is_some_and(|hash| hash.format != HashFormat::ExpiringFields)
-        {
-            Box::pin(convert_in_steps(&cx, key)).await?;
-        } else if Box::pin(expire_in_steps(&cx, key, expiry, wanted)).await? {
-            return Ok(Reply::Int(1));
-        }
-        contender.lost(&cx, std::slice::from_ref(key)).await?;
-    }
+    let name = key.clone();
+    cx.job(key, move |cx: Context| stage_expiry(cx, name.clone(), expiry, wanted)).run_on_key().await
 }
 
 async fn stage_expiry(
@@ -213,13 +199,18 @@ async fn stage_expiry(
     key: Bytes,
     expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool,
-    is_alone: bool,
 ) -> Outcome {
-    let head = cx.heads(std::slice::from_ref(&key)).await?.pop().flatten();
+    let head = with_own_expiry(&cx, &key, |_| true).await?;
     let Some(head) = head.filter(|record| wanted(record, cx.now_ms())) else { return Ok(Reply::Int(0)) };
-    if head.kind == KIND_HASH {
-        let is_staged = expire_hash(&cx, &key, expiry, is_alone).await?;
-        return Ok(if is_staged { Reply::Int(1) } else { NEEDS_STEPS });
+    if is_old_hash(&head) || has_expiring_fields(&head) {
+        let change = async {
+            let mut hash = Hash::open_or_new(&cx, &key).await?;
+            hash.expire(expiry).await?;
+            hash.save().await
+        };
+        // Half of the change must never be committed.
+        let staged = cx.transaction()?;
+        return Box::pin(change).await.map(|()| Reply::Int(1)).map_err(|failure| staged.fail(failure));
     }
     cx.keys.write(Batch::new().and(Mutation::set_expiry(top(&key), expiry))).await?;
     if head.kind == KIND_STREAM {

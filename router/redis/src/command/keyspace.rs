@@ -2,17 +2,19 @@
 
 use super::args::{integer, is, parse_integer};
 use super::glob::Glob;
-use super::model::{Item, KEYS_MAX, KIND_HASH, field_name, field_part, top, type_name};
+use super::model::{Item, KEYS_MAX, top, type_name};
 use super::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::Failure;
-use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, estimate_bytes, is_collection};
-use crate::keyspace::{Fields, Found, Walk, Walked};
+use crate::collection::{
+    Hash, KIND_HASH, KIND_LIST, KIND_SET, KIND_SORTED_SET, estimate_bytes, is_collection,
+};
+use crate::keyspace::{Found, Walk, Walked};
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
-use undb_sdk::ErrorCode;
+use undb_sdk::{ErrorCode, Record};
 use undb_types::LARGE_BATCH_LEN_MAX;
 
 const SCAN_COUNT: usize = 10;
@@ -31,6 +33,7 @@ const SCAN_PAGES_MAX: usize = 16;
 /// The options of SCAN and its relatives.
 pub struct ScanOptions {
     pattern: Option<Arc<Glob>>,
+    pattern_text: Option<Bytes>,
     count: usize,
     type_name: Option<Bytes>,
 }
@@ -58,10 +61,13 @@ async fn fitting<T: Send + 'static>(
 impl ScanOptions {
     /// MATCH, COUNT and, for SCAN, TYPE.
     pub fn parse(words: &[Bytes], with_type: bool) -> Result<Self, Failure> {
-        let mut found = Self { pattern: None, count: SCAN_COUNT, type_name: None };
+        let mut found = Self { pattern: None, pattern_text: None, count: SCAN_COUNT, type_name: None };
         for pair in words.chunks(2) {
             match pair {
-                [word, value] if is(word, "MATCH") => found.pattern = Some(Arc::new(Glob::new(value)?)),
+                [word, value] if is(word, "MATCH") => {
+                    (found.pattern, found.pattern_text) =
+                        (Some(Arc::new(Glob::new(value)?)), Some(value.clone()));
+                }
                 [word, value] if is(word, "COUNT") => {
                     let count = integer(value)?;
                     if count < 1 {
@@ -97,16 +103,22 @@ pub fn cursor(word: &[u8]) -> Result<u64, Failure> {
     cursor.ok_or(Failure::new("ERR invalid cursor"))
 }
 
-async fn next_cursor(cx: &Context, position: Option<Bytes>) -> u64 {
+/// Returns the cursor of a position, which is 0 at the end.
+pub async fn next_cursor(cx: &Context, position: Option<Bytes>) -> u64 {
     OptionFuture::from(position.map(|position| cx.cursors.put(position))).await.unwrap_or(0)
 }
 
-/// Reads the next page of a walk over the keys.
-async fn walk(cx: &Context, from: Option<Bytes>, limit: usize) -> Result<Walked, Failure> {
-    let is_first_page = from.is_none();
-    let (page, next) = cx.keys.walk(Walk::tops(from), limit).await?;
-    cx.register_orphans(&page, is_first_page);
-    Ok((page, next))
+/// Reads the next page of a walk over the keys. The stores may leave out those that do not match the pattern, unless a transaction
+/// must notice every key that comes or goes.
+async fn walk(
+    cx: &Context,
+    from: Option<Bytes>,
+    pattern: Option<&Bytes>,
+    limit: usize,
+) -> Result<Walked, Failure> {
+    cx.keys
+        .walk(Walk { pattern: pattern.filter(|_| !cx.is_staged()).cloned(), ..Walk::tops(from) }, limit)
+        .await
 }
 
 /// The keys of a page: a hash's fields are none.
@@ -116,9 +128,16 @@ fn keys(page: Vec<Found>) -> impl Iterator<Item = Found> {
 
 /// Returns the names of the keys that match. A transaction reads each of them, so that it sees its own deletions and runs again if
 /// another client changes one.
-async fn names(cx: &Context, pattern: Option<&Arc<Glob>>, page: Vec<Found>) -> Result<Vec<Bytes>, Failure> {
-    let kept = fitting(pattern, page, |found| &found.key.hash).await?;
-    let names: Vec<Bytes> = kept.into_iter().map(|found| found.key.hash).collect();
+async fn names(
+    cx: &Context,
+    pattern: Option<&Arc<Glob>>,
+    wanted_type: Option<&Bytes>,
+    page: Vec<Found>,
+) -> Result<Vec<Bytes>, Failure> {
+    let has_type = |record: &Record| wanted_type.is_none_or(|name| is(name, type_name(record)));
+    let kept = fitting(pattern, page, |found| &found.key.hash).await?.into_iter();
+    let names: Vec<Bytes> =
+        kept.filter(|found| cx.is_staged() || has_type(&found.record)).map(|found| found.key.hash).collect();
     let Some(staged) = &cx.staged else { return Ok(names) };
     if staged.record_count() + names.len() > LARGE_BATCH_LEN_MAX {
         return Err(staged.fail(Failure::new(format!(
@@ -127,8 +146,11 @@ async fn names(cx: &Context, pattern: Option<&Arc<Glob>>, page: Vec<Found>) -> R
     }
     let mut present = Vec::with_capacity(names.len());
     for part in names.chunks(KEYS_MAX) {
-        let heads = staged.probe(cx.heads(part)).await?;
-        present.extend(part.iter().zip(heads).filter_map(|(name, head)| head.map(|_| name.clone())));
+        let heads =
+            if wanted_type.is_some() { cx.heads(part).await? } else { staged.probe(cx.heads(part)).await? };
+        present.extend(
+            part.iter().zip(heads).filter_map(|(name, head)| head.filter(has_type).map(|_| name.clone())),
+        );
     }
     Ok(present)
 }
@@ -139,7 +161,7 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let words = ScanOptions::parse(&args[2..], true)?;
     let (mut page, mut next) = (Vec::new(), cx.cursors.take(cursor).await?);
     for _ in 0..SCAN_PAGES_MAX {
-        let (records, after) = walk(&cx, next, words.count).await?;
+        let (records, after) = walk(&cx, next, words.pattern_text.as_ref(), words.count).await?;
         let has_parts = records.iter().any(|found| !found.key.sort.is_empty());
         page.extend(keys(records));
         next = after;
@@ -148,10 +170,7 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
         }
     }
     let next = next_cursor(&cx, next).await;
-    let of_type =
-        |found: &Found| words.type_name.as_ref().is_none_or(|name| is(name, type_name(&found.record)));
-    let page = keys(page).filter(of_type).collect();
-    let kept = names(&cx, words.pattern.as_ref(), page).await?;
+    let kept = names(&cx, words.pattern.as_ref(), words.type_name.as_ref(), page).await?;
     Ok(page_reply(next, kept.into_iter().map(Reply::Bulk).collect()))
 }
 
@@ -160,31 +179,16 @@ pub fn page_reply(next: u64, items: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::text(&next.to_string()), Reply::Array(items)])
 }
 
-/// HSCAN key cursor [MATCH pattern] [COUNT n]
-pub async fn hscan(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let cursor = cursor(&args[2])?;
-    let words = ScanOptions::parse(&args[3..], false)?;
-    let Some(hash) = cx.item(&args[1]).await?.hash()? else { return Ok(page_reply(0, Vec::new())) };
-    // Another hash by now, or the cursor of another: from the beginning.
-    let from = cx.cursors.take(cursor).await?.filter(|from| from.starts_with(&hash.prefix()));
-    let asked = Fields { hash: args[1].clone(), prefix: hash.prefix(), from, values: true };
-    let (page, next) = cx.keys.fields(asked, words.count).await?;
-    let next = next_cursor(&cx, next).await;
-    let kept = fitting(words.pattern.as_ref(), page, |found| field_part(&found.key.sort)).await?;
-    let pair = |found: Found| [Reply::Bulk(field_name(&found.key.sort)), Reply::Bulk(found.record.value)];
-    Ok(page_reply(next, kept.into_iter().flat_map(pair).collect()))
-}
-
 /// Reads the first page of a walk over all keys, and returns it with the context for the others. A walk of several pages reads a
 /// snapshot, which only the primary site keeps. A transaction checks its keys itself.
-async fn begin_walk(cx: Context) -> Result<(Context, Walked), Failure> {
-    let first = walk(&cx, None, SCAN_COUNT_MAX).await?;
+async fn begin_walk(cx: Context, pattern: Option<&Bytes>) -> Result<(Context, Walked), Failure> {
+    let first = walk(&cx, None, pattern, SCAN_COUNT_MAX).await?;
     if first.1.is_none() || cx.is_staged() {
         return Ok((cx, first));
     }
     let at_primary = cx.at_primary_if(true);
     match Box::pin(at_primary.pinned(&[])).await {
-        Ok(pinned) => walk(&pinned, None, SCAN_COUNT_MAX).await.map(|first| (pinned, first)),
+        Ok(pinned) => walk(&pinned, None, pattern, SCAN_COUNT_MAX).await.map(|first| (pinned, first)),
         Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Err(Failure::new(
             "ERR KEYS and DBSIZE need a snapshot of this table, which is not possible on the sled engine, or at a secondary site \
              whose proxy lacks the setting `sites`; use SCAN, whose pages are read at different moments",
@@ -196,10 +200,10 @@ async fn begin_walk(cx: Context) -> Result<(Context, Walked), Failure> {
 /// KEYS pattern
 pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pattern = Arc::new(Glob::new(&args[1])?);
-    let (cx, (mut page, mut next)) = begin_walk(cx).await?;
+    let (cx, (mut page, mut next)) = begin_walk(cx, args.get(1)).await?;
     let (mut bytes, mut found) = (0, Vec::new());
     loop {
-        for name in names(&cx, Some(&pattern), keys(page).collect()).await? {
+        for name in names(&cx, Some(&pattern), None, keys(page).collect()).await? {
             bytes += name.len() + size_of::<Reply>();
             found.push(Reply::Bulk(name));
         }
@@ -209,20 +213,29 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
         if next.is_none() {
             return Ok(Reply::Array(found));
         }
-        (page, next) = walk(&cx, next, SCAN_COUNT_MAX).await?;
+        (page, next) = walk(&cx, next, args.get(1), SCAN_COUNT_MAX).await?;
     }
 }
 
-/// DBSIZE: walks all keys, so it takes as long as there are many.
+/// DBSIZE: the sum of the stores' counters at one moment. It walks the keys for a user who may read only some of them, and in a
+/// table without snapshots.
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
-    let (cx, (mut page, mut next)) = begin_walk(cx).await?;
+    let counted = match Box::pin(cx.clone().at_primary_if(true).pinned(&[])).await {
+        Ok(pinned) => pinned.keys.count_names().await?,
+        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => None,
+        Err(failure) => return Err(failure),
+    };
+    if let Some(count) = counted {
+        return Ok(Reply::Int(count as i64));
+    }
+    let (cx, (mut page, mut next)) = begin_walk(cx, None).await?;
     let mut count = 0;
     loop {
         count += keys(page).count() as i64;
         if next.is_none() {
             return Ok(Reply::Int(count));
         }
-        (page, next) = walk(&cx, next, SCAN_COUNT_MAX).await?;
+        (page, next) = walk(&cx, next, None, SCAN_COUNT_MAX).await?;
     }
 }
 
@@ -280,11 +293,10 @@ pub async fn object(cx: Context, args: Vec<Bytes>) -> Outcome {
     }
     match cx.item(&args[2]).await? {
         Item::Absent => Ok(Reply::Null),
-        Item::Hash(..) => Ok(Reply::text("hashtable")),
         item if item.is_paged_string() => Ok(Reply::text("raw")),
         Item::Collection(record) => Ok(Reply::text(match record.kind {
             KIND_LIST => "quicklist",
-            KIND_SET => "hashtable",
+            KIND_HASH | KIND_SET => "hashtable",
             KIND_SORTED_SET => "skiplist",
             _ => "stream",
         })),
@@ -308,17 +320,12 @@ pub async fn memory(cx: Context, args: Vec<Bytes>) -> Outcome {
         return Ok(Reply::Null);
     };
     let mut bytes = key.len() as u64 + u64::from(record.value_len);
-    if record.kind == KIND_HASH
-        && let Some(hash) = cx.item(key).await?.hash()?
-    {
-        let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from: None, values: false };
-        let (page, _) = cx.keys.fields(asked, SAMPLE).await?;
-        let size =
-            |f: &Found| f.key.hash.len() as u64 + f.key.sort.len() as u64 + u64::from(f.record.value_len);
-        let seen = page.len().max(1) as u64;
-        bytes += page.iter().map(size).sum::<u64>() * hash.len.max(seen) / seen;
-    }
-    if is_collection(&record) {
+    if record.kind == KIND_HASH {
+        let mut hash = Hash::open_or_new(&cx, key).await?;
+        let (page, _) = hash.page(&Bytes::new(), SAMPLE as u64, false).await?;
+        let sampled: u64 = page.iter().map(|field| (field.name.len() + field.value_len) as u64).sum();
+        bytes = bytes.max(key.len() as u64 + sampled * hash.len().await? / page.len().max(1) as u64);
+    } else if is_collection(&record) {
         bytes += cx.keys.get(vec![top(key)], true).await?.pop().flatten().as_ref().map_or(0, estimate_bytes);
     }
     Ok(Reply::Int(bytes as i64))

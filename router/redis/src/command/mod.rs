@@ -1,7 +1,6 @@
 //! The Redis commands: a table of them, and one module a group.
 //!
-//! A string is the record at (key, ""), kind 0. A hash is a meta record at (key, "") of kind 1 and its
-//! fields beside it, in the same shard; see `model`. Lists, sets, sorted sets and streams are in `collection`.
+//! A string is one record (`model`). Hashes, lists, sets, sorted sets and streams are in `collection`.
 //! A command whose write depends on what it reads runs as an optimistic transaction; see `job`.
 
 mod absences;
@@ -23,7 +22,6 @@ mod keyspace;
 mod list;
 mod model;
 mod number;
-mod orphans;
 mod overwrite;
 pub mod pipeline;
 mod positions;
@@ -44,13 +42,13 @@ mod zset;
 pub use across_tables::exec_across_tables;
 pub use args::parse_integer;
 pub use contender::Contender;
-pub use dump::{Existing, restore_hash, restore_value};
+pub use dump::{Existing, restore_value, single_record};
 pub use job::{Job, Work};
 pub use key::{persist, pexpire};
-pub use model::HashFormat;
-pub use model::{FIRST_GENERATION_WRITTEN_AHEAD, FIRST_TYPED_KIND, Hash, KIND_HASH};
-pub use model::{any_field, generation_in, is_field, is_paged_string, is_text, top, type_name};
-pub use overwrite::unless_hash;
+pub use model::{
+    FIRST_TYPED_KIND, generation_in, is_field, is_paged_string, is_text, same_expiry, top, type_name,
+};
+pub(crate) use positions::draw;
 pub use script::Scripts;
 pub use subcommands::{help_reply, subcommand, unknown_subcommand};
 pub use table::{Command, Flag, Mode, Run, command, commands};
@@ -58,7 +56,7 @@ pub use text::whole;
 pub use transaction::{Exec, Queued, RunTable, same_hash_key, same_slot, watch};
 
 use crate::bus::Bus;
-use crate::collection::{PageCache, unregister};
+use crate::collection::PageCache;
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::room::{Room, Unwritten};
@@ -78,16 +76,11 @@ pub struct Collections {
     pub pages: Arc<PageCache>,
     /// True in `undb import`, whose transactions may write collections of any size.
     pub is_import: bool,
-    /// Whether the user of an import may write the collector's registry, once that is known.
-    pub may_register: tokio::sync::OnceCell<bool>,
     /// How DUMP encodes the stream entries on which servers disagree, if the proxy's configuration says so.
     pub dump_stream_encoding: std::sync::OnceLock<undb_rdb::StreamEncoding>,
     lanes: job::Lanes,
     troubles: pipeline::Troubles,
     blocked: blocking::Blocked,
-    shrunk_hashes: hash::ShrunkHashes,
-    /// Held while fields without a header are entered in the collector's registry.
-    registering_orphans: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What all commands of one process share.
@@ -201,24 +194,11 @@ impl Context {
         self.whole.table().is_some_and(|table| table.is_at_secondary_site())
     }
 
-    /// Returns true if a hash may be entered in the collector's registry. A proxy always has the right to write there, but the
-    /// CLI has only the rights of its user.
-    pub async fn allows_large_hashes(&self) -> bool {
-        let may_register = || async {
-            let probed = self.whole.write_each(vec![unregister(0)]).await;
-            !probed.is_err_and(|failure| failure.1 == undb_sdk::ErrorCode::PermissionDenied)
-        };
-        !self.collections.is_import || *self.collections.may_register.get_or_init(may_register).await
-    }
-
     /// Returns true if all reads are of one moment, and nothing can be written.
     pub fn is_at_snapshot(&self) -> bool {
         self.keys.is_at_snapshot()
     }
 }
-
-/// The fields in one step of work on a hash that exceeds a transaction. An ordinary batch holds 1,000 mutations.
-pub const FIELDS_MAX: usize = 900;
 
 /// What one answer, or one transaction's reads, may hold: more is asked for in parts.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;

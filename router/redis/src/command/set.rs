@@ -105,10 +105,7 @@ async fn put(cx: Context, key: &Bytes, value: &Bytes, expiry: Expiry) -> Outcome
     let (name, value) = (key.clone(), value.clone());
     let work = move |cx: Context| {
         let (key, value) = (name.clone(), value.clone());
-        async move {
-            let put = || vec![put_text(&key, value.clone(), expiry)];
-            cx.overwrite_keys(std::slice::from_ref(&key), &put).await.map(|_| Reply::OK)
-        }
+        async move { cx.overwrite(vec![put_text(&key, value, expiry)]).await.map(|_| Reply::OK) }
     };
     // A job would move the put to the primary site of an active-active table.
     if cx.is_staged() || cx.keys.at_primary().is_some() {
@@ -167,11 +164,10 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// MSET key value [key value ...]: atomic, and refused past the limits of a transaction.
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
-    let keys: Vec<Bytes> = pairs.iter().map(|(key, _)| (*key).clone()).collect();
     let puts = || -> Vec<Mutation> {
         pairs.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
     };
-    cx.overwrite_together(&keys, &puts).await?;
+    cx.overwrite_together(&puts).await?;
     Ok(Reply::OK)
 }
 

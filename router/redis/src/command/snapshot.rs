@@ -33,7 +33,7 @@ impl Context {
         {
             return Box::pin(self.read_pinned(keys, values)).await;
         }
-        if values && tops.len() > KEYS_MAX {
+        if values && tops.len() > BATCH_LEN_MAX {
             self.count_ahead(&tops).await?;
         }
         match self.keys.get_atomic(tops.clone(), values).await {

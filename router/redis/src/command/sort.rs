@@ -5,7 +5,7 @@ use super::model::{Item, KEYS_MAX, is_text, top};
 use super::positions::number;
 use super::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::Failure;
-use crate::collection::{End, KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet};
+use crate::collection::{End, Hash, KIND_HASH, KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet};
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -83,8 +83,8 @@ pub async fn sort(cx: Context, args: Vec<Bytes>) -> Outcome {
 async fn elements(cx: &Context, key: &Bytes) -> Result<Vec<Bytes>, Failure> {
     let kind = match cx.item(key).await? {
         Item::Absent => return Ok(Vec::new()),
-        Item::Collection(record) => record.kind,
-        Item::Text(_) | Item::Hash(..) => return Err(Failure::WRONG_TYPE),
+        Item::Collection(record) if record.kind != KIND_HASH => record.kind,
+        _ => return Err(Failure::WRONG_TYPE),
     };
     match kind {
         KIND_LIST => {
@@ -174,17 +174,18 @@ async fn look_up(cx: &Context, elements: &[Bytes], pattern: &Bytes) -> Result<Ve
             values.extend(records.into_iter().map(|record| record.filter(is_text).map(|text| text.value)));
             continue;
         };
-        let mut fields = Vec::with_capacity(keys.len());
         for (key, record) in keys.iter().zip(records) {
-            fields.push(match Item::from_record(record)? {
-                Item::Hash(hash, _) => Some(hash.field(key, field)),
-                _ => None,
-            });
+            let mut found = None;
+            if record.is_some_and(|record| record.kind == KIND_HASH) {
+                found = Hash::open_or_new(cx, key)
+                    .await?
+                    .get(&[pattern.slice_ref(field)], true)
+                    .await?
+                    .pop()
+                    .flatten();
+            }
+            values.push(found.map(|field| field.value));
         }
-        let mut found = cx.keys.get(fields.iter().flatten().cloned().collect(), true).await?.into_iter();
-        values.extend(
-            fields.iter().map(|key| key.as_ref().and_then(|_| found.next()?).map(|record| record.value)),
-        );
     }
     Ok(values)
 }

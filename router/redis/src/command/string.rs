@@ -1,15 +1,14 @@
 //! Commands on strings.
 
 use super::args::{expire_in_future, integer, is};
-use super::model::{is_paged_string, is_text, top};
-use super::number::rewrite;
+use super::model::{Item, is_paged_string, is_text, top};
 use super::set::expiry_word;
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX, StringEditor, check_len};
 use super::transaction::{same_hash_key, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use std::ops::Range;
 use undb_sdk::{Consistency, Expiry, Mutation, Record, limit_quota_waits};
 use undb_types::LARGE_BATCH_LEN_MAX;
@@ -116,19 +115,13 @@ pub async fn getex(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// APPEND key value
 pub async fn append(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (key, tail) = (&args[1], &args[2]);
-    if cx.item(key).await?.is_paged_string() {
-        return overwrite_range(&cx, key, len_of(&cx, key).await?, tail).await;
+    match cx.item(key).await? {
+        Item::Absent if tail.is_empty() => {
+            cx.put_string(key, Bytes::new(), Expiry::Never, 0).await.map(|()| Reply::Int(0))
+        }
+        _ if tail.is_empty() => Ok(Reply::Int(len_of(&cx, key).await? as i64)),
+        _ => overwrite_range(&cx, key, len_of(&cx, key).await?, tail).await,
     }
-    cx.update(key, |item| {
-        let record = item.text()?;
-        let old = record.as_ref().map(|r| r.value.clone()).unwrap_or_default();
-        let mut value = BytesMut::with_capacity(old.len() + tail.len());
-        value.extend_from_slice(&old);
-        value.extend_from_slice(tail);
-        let len = value.len() as i64;
-        Ok((Some(rewrite(key, record.as_ref(), value.freeze())), Reply::Int(len)))
-    })
-    .await
 }
 
 /// GETRANGE key start end

@@ -48,8 +48,10 @@ pub enum Flag {
     NoAuth,
     /// It runs at once inside MULTI.
     NotQueued,
-    /// It reads once, so it may be stale. A read of a hash and then of its fields could get them from different times.
+    /// It reads once, so it may be stale. A read of a top record and then of its pages could get them from different times.
     Stale,
+    /// It reads one key in a transaction, which a secondary site runs on its own copy.
+    AnySite,
     /// It concerns a table as a whole.
     WholeTable,
     /// A transaction may call it although it concerns the whole table.
@@ -100,7 +102,7 @@ impl Command {
 
     /// Returns true if what it writes depends on what it reads.
     pub fn depends_on_reads(&self) -> bool {
-        !matches!(self.mode, Mode::Reads | Mode::Sets) && !self.has(Flag::Blind)
+        !matches!(self.mode, Mode::Reads | Mode::Sets) && !self.has(Flag::Blind) && !self.has(Flag::AnySite)
     }
 
     /// True when it concerns a table as a whole.
@@ -174,7 +176,11 @@ impl Command {
         match (self.mode, cx.staged.clone()) {
             (Mode::Atomic | Mode::Snapshot, None) => {
                 let keys = self.keys_to_read(&args);
-                let job = Job::new(cx, keys, Box::new(move |cx| self.call(cx, args.clone())));
+                let job = Job::at_any_site(
+                    cx.at_primary_if(self.depends_on_reads()),
+                    keys,
+                    Box::new(move |cx| self.call(cx, args.clone())),
+                );
                 if self.writes() { Box::pin(job.run()) } else { Box::pin(job.read()) }
             }
             (Mode::Updates, None) => {
@@ -245,7 +251,7 @@ pub fn commands() -> &'static [Command] {
             "del" -2 (1,-1,1) Sets key::del; "unlink" -2 (1,-1,1) Sets key::del;
             "exists" -2 (1,-1,1) Reads [Stale] key::exists; "touch" -2 (1,-1,1) Reads key::exists;
             "type" 2 (1,1,1) Reads [Stale] key::kind; "object" -2 (2,2,1) Reads keyspace::object;
-            "memory" -2 (2,2,1) Reads keyspace::memory;
+            "memory" -2 (2,2,1) Snapshot [AnySite] keyspace::memory;
             "rename" 3 (1,2,1) Atomic copy::rename; "renamenx" 3 (1,2,1) Atomic copy::renamenx;
             "copy" -3 (1,2,1) Atomic copy::copy;
             "sort" -2 (1,1,1) Atomic [Stores] super::sort::sort;
@@ -254,7 +260,7 @@ pub fn commands() -> &'static [Command] {
             "pexpire" -3 (1,1,1) Changes key::pexpire;
             "expireat" -3 (1,1,1) Changes key::expireat;
             "pexpireat" -3 (1,1,1) Changes key::pexpireat;
-            "ttl" 2 (1,1,1) Reads [Stale] key::ttl; "pttl" 2 (1,1,1) Reads [Stale] key::pttl;
+            "ttl" 2 (1,1,1) Reads [Stale ReadsValue] key::ttl; "pttl" 2 (1,1,1) Reads [Stale ReadsValue] key::pttl;
             "expiretime" 2 (1,1,1) Reads key::expiretime; "pexpiretime" 2 (1,1,1) Reads key::pexpiretime;
             "persist" 2 (1,1,1) Changes key::persist;
 
@@ -263,23 +269,8 @@ pub fn commands() -> &'static [Command] {
             "keys" 2 (0,0,0) Reads [WholeTable ListsKeys] keyspace::keys_like;
             "randomkey" 1 (0,0,0) Reads [WholeTable] keyspace::randomkey;
             "flushdb" -1 (0,0,0) Writes [WholeTable] keyspace::flushdb;
-
-            "hset" -4 (1,1,1) Changes hash::hset; "hmset" -4 (1,1,1) Changes hash::hmset;
-            "hsetnx" 4 (1,1,1) Changes hash::hsetnx; "hget" 3 (1,1,1) Reads [ReadsValue] hash::hget;
-            "hmget" -3 (1,1,1) Reads [ReadsValue] hash::hmget;
-            "hgetall" 2 (1,1,1) Reads [ReadsValue] hash::hgetall;
-            "hdel" -3 (1,1,1) Changes hash::hdel;
-            "hexists" 3 (1,1,1) Reads [ReadsValue] hash::hexists;
-            "hlen" 2 (1,1,1) Reads [Stale ReadsValue] hash::hlen;
-            "hstrlen" 3 (1,1,1) Reads [ReadsValue] hash::hstrlen;
-            "hincrby" 4 (1,1,1) Changes hash::hincrby;
-            "hincrbyfloat" 4 (1,1,1) Writes [ReadsValue] hash::hincrbyfloat;
-            "hkeys" 2 (1,1,1) Reads [ReadsValue] hash::hkeys;
-            "hvals" 2 (1,1,1) Reads [ReadsValue] hash::hvals;
-            "hscan" -3 (1,1,1) Reads [ReadsValue] keyspace::hscan;
-            "hrandfield" -2 (1,1,1) Reads [ReadsValue] hash::hrandfield;
         };
-        let groups = [list::commands, sets::commands, zset::commands, stream::commands, bits::commands];
+        let groups = [hash::commands, list::commands, sets::commands, zset::commands, stream::commands, bits::commands];
         let others = [hyperloglog::commands, dump::commands, script::commands, pubsub::commands];
         all.extend(groups.into_iter().chain(others).flat_map(|group: fn() -> Vec<Command>| group()));
         all

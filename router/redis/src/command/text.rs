@@ -141,7 +141,7 @@ impl Context {
                 .clone()
                 .unwrap_or_else(|| contender.context(&current).begin(Arc::default(), source.clone()));
             if let Some(record) = known.take() {
-                staged.assume_read(top(key), record);
+                staged.assume_read(top(key), Some(record));
             }
             let cx = current.inside(&staged);
             let opened = match cx.item(key).await {

@@ -1,11 +1,12 @@
 //! MULTI, EXEC and WATCH, and what all transactions need: a beginning and a commit.
 
 use super::absences;
-use super::hash::names_of;
 use super::job::Job;
+use super::model::Item;
 use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
 use crate::Failure;
 use crate::bus::{Handover, Topic};
+use crate::collection::{Hash, is_old_hash, len_of};
 use crate::keyspace::Keyspace;
 use crate::layout::slot;
 use crate::resp::Reply;
@@ -199,15 +200,17 @@ pub async fn watch(cx: Context, keys: Vec<Bytes>) -> Result<Watched, Failure> {
     let inside = cx.inside(&staged);
     let mut records = keys.len() as u64;
     for key in &keys {
-        if let Ok(Some(hash)) = inside.item(key).await?.hash() {
-            records = records.saturating_add(hash.len);
+        if let Item::Collection(record) = inside.item(key).await?
+            && is_old_hash(&record)
+        {
+            records = records.saturating_add(len_of(&record).unwrap_or(0));
             if records > LARGE_BATCH_LEN_MAX as u64 {
                 let message =
                     format!("ERR at most {LARGE_BATCH_LEN_MAX} keys and hash fields can be watched");
                 return Err(Failure::new(message));
             }
             // A new value of a field that was there leaves the hash's own record as it is.
-            names_of(&inside, key, hash).await?;
+            Hash::open_or_new(&inside, key).await?.all(false).await?;
         }
     }
     absences::mark(&cx, staged.versions()).await

@@ -1,4 +1,4 @@
-//! Proves without a snapshot that the fields of a hash were read at one moment.
+//! Proves without a snapshot that the fields of a hash in the old form were read at one moment.
 //!
 //! A version never comes back, so a record that has the same version in two linearizable reads has not changed in between. A field
 //! that comes or goes changes the top record.
@@ -7,7 +7,7 @@
 //! that of a [whole read](Table::get_whole), at which the link has left no change half written.
 
 use super::ReadError;
-use crate::command::{Hash, KIND_HASH};
+use crate::collection::{Header, KIND_HASH, is_old_hash};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ pub async fn unconfirmed_hashes(table: &Table, page: &[(Key, Record)]) -> Result
         return Ok(BTreeSet::new());
     }
     let hashes: BTreeSet<&Bytes> =
-        page.iter().filter(|(_, record)| record.kind == KIND_HASH).map(|(key, _)| &key.hash).collect();
+        page.iter().filter(|(_, record)| is_old_hash(record)).map(|(key, _)| &key.hash).collect();
     let records: Vec<&(Key, Record)> = page
         .iter()
         .filter(|(key, record)| {
@@ -93,8 +93,8 @@ pub async fn unconfirmed_hashes(table: &Table, page: &[(Key, Record)]) -> Result
 /// No turn holds up a link. A secondary site therefore reads a small hash in one whole read, which new values of its fields cannot spoil.
 pub async fn read_again(table: &Table, key: &Key) -> Result<Option<(Record, Vec<(Key, Record)>)>> {
     let Some(top) = table.get(key).await? else { return Ok(None) };
-    let is_small_hash =
-        top.kind == KIND_HASH && Hash::decode(&top.value).is_ok_and(|hash| hash.len < VIEW_KEYS_MAX as u64);
+    let is_small_hash = top.kind == KIND_HASH
+        && Header::decode(&top.value).is_some_and(|hash| hash.len < VIEW_KEYS_MAX as u64);
     let Some(prefix) =
         super::parts_prefix(key, &top).filter(|_| is_small_hash && table.is_at_secondary_site())
     else {

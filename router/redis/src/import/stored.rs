@@ -2,9 +2,8 @@
 
 use super::{ImportError, Importer};
 use crate::Failure;
-use crate::collection::{PageId, REGISTRY, ScannedCollection};
-use crate::command::{self, Context, Hash, Job, KIND_HASH, Work};
-use crate::command::{any_field, generation_in, restore_hash};
+use crate::collection::{PageId, REGISTRY, ScannedCollection, any_field};
+use crate::command::{self, Context, Job, Work, generation_in};
 use crate::layout::{Tagged, named, placed};
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -47,23 +46,13 @@ impl RedisPart {
     /// Returns true if `parts` has every field or page of the value with this top record. All keys are stored keys.
     pub fn are_complete(top: &Key, kind: u32, head: &Bytes, parts: Vec<(Key, Bytes)>) -> bool {
         let parts: HashMap<Key, Bytes> = parts.into_iter().map(|(key, value)| (named(key), value)).collect();
-        if kind != KIND_HASH {
-            return ScannedCollection::assemble(&named(top.clone()).hash, head.clone(), parts).is_some();
-        }
-        Hash::decode(head).is_ok_and(|hash| {
-            let prefix = hash.prefix();
-            parts.keys().filter(|key| key.sort.starts_with(&prefix)).count() as u64 >= hash.len
-        })
+        ScannedCollection::assemble(&named(top.clone()).hash, kind, head.clone(), parts).is_some()
     }
 }
 
 /// Returns true for the top record of a hash, list, set, sorted set, stream or paged string.
 pub fn is_redis_top(stored: &Key, kind: u32, value: &Bytes) -> bool {
-    let is_valid = match kind {
-        KIND_HASH => Hash::decode(value).is_ok(),
-        _ => redis_kind::has_pages(kind) && ScannedCollection::is_head(value),
-    };
-    is_valid && named(stored.clone()).sort.is_empty()
+    ScannedCollection::is_head(kind, value) && named(stored.clone()).sort.is_empty()
 }
 
 impl Importer {
@@ -111,14 +100,6 @@ impl Importer {
         })
     }
 
-    /// Removes the fields that remain after the top record of a hash has been deleted or overwritten.
-    pub fn remove_unused_fields<'a>(&'a self, top: &'a Key) -> BoxFuture<'a, Result<(), ImportError>> {
-        Box::pin(async move {
-            let Some((cx, name)) = self.locate(top) else { return Ok(()) };
-            Ok(cx.drop_unused_fields(&name).await?)
-        })
-    }
-
     /// Replaces whatever a key holds by a scanned top record and its parts. An incomplete value is refused, and parts that the
     /// top record does not refer to are left out.
     pub fn replace(
@@ -138,19 +119,9 @@ impl Importer {
                     name.escape_ascii()
                 ))
             };
-            if options.kind == KIND_HASH {
-                let hash = Hash::decode(&head)?;
-                let prefix = hash.prefix();
-                let own = parts.into_iter().filter(|(key, _)| key.sort.starts_with(&prefix));
-                let fields: Vec<_> =
-                    own.map(|(key, value)| (key.sort.slice(prefix.len()..), value)).collect();
-                if fields.is_empty() || fields.len() as u64 != hash.len {
-                    return Err(incomplete().into());
-                }
-                return Ok(restore_hash(&cx, &name, hash, fields, options.expiry).await?);
-            }
-            let collection =
-                Arc::new(ScannedCollection::assemble(&name, head, parts).ok_or_else(incomplete)?);
+            let collection = Arc::new(
+                ScannedCollection::assemble(&name, options.kind, head, parts).ok_or_else(incomplete)?,
+            );
             let keys = vec![(name.clone(), false)];
             let work: Work = Box::new(move |cx| {
                 let (collection, name, options) = (collection.clone(), name.clone(), options.clone());

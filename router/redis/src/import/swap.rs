@@ -2,8 +2,8 @@
 
 use super::{ImportError, Importer, is_redis_top};
 use crate::Failure;
-use crate::collection::ScannedCollection;
-use crate::command::{Hash, Job, KIND_HASH, Work};
+use crate::collection::{Header, KIND_HASH, ScannedCollection};
+use crate::command::{Job, Work};
 use crate::layout::{named, placed};
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -12,10 +12,6 @@ use std::sync::Arc;
 use undb_sdk::{
     Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Span, Table,
 };
-use undb_types::BATCH_LEN_MAX;
-
-/// The fields of a hash are written in batches of about this size, and the last batch has the top record.
-const FIELD_BATCH_BYTES: usize = 1 << 20;
 
 /// The records of one value, with the keys under which they are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,11 +73,7 @@ impl StoredValue {
 
     /// Returns false if a field or a page is missing.
     pub fn is_complete(&self) -> bool {
-        match (self.hash(), self.redis_top()) {
-            (Some(hash), _) => self.fields().count() as u64 == hash.len,
-            (None, Some(_)) => self.collection().is_some(),
-            (None, None) => true,
-        }
+        self.redis_top().is_none() || self.collection().is_some()
     }
 
     /// Returns true if clients cannot tell two values apart.
@@ -89,7 +81,9 @@ impl StoredValue {
         let summary = |value: &Self| value.top.as_ref().map(|top| (top.kind, top.expire_at_ms));
         summary(self) == summary(other)
             && match (self.redis_top(), other.redis_top()) {
-                (Some(own), Some(_)) if own.kind == KIND_HASH => self.fields().eq(other.fields()),
+                (Some(_), Some(_)) if self.hash().is_some() && other.hash().is_some() => {
+                    self.fields().eq(other.fields())
+                }
                 (Some(own), Some(theirs)) => ScannedCollection::has_same_roots(&own.value, &theirs.value),
                 _ => self.top.as_ref().map(|top| &top.value) == other.top.as_ref().map(|top| &top.value),
             }
@@ -99,21 +93,22 @@ impl StoredValue {
         self.top.as_ref().filter(|top| is_redis_top(&self.key, top.kind, &top.value))
     }
 
-    fn hash(&self) -> Option<Hash> {
-        Hash::decode(&self.redis_top().filter(|top| top.kind == KIND_HASH)?.value).ok()
+    /// Returns the header of a hash in the old form.
+    fn hash(&self) -> Option<Header> {
+        Header::decode(&self.redis_top().filter(|top| top.kind == KIND_HASH)?.value)
     }
 
     fn collection(&self) -> Option<ScannedCollection> {
-        let top = self.redis_top().filter(|top| top.kind != KIND_HASH)?;
+        let top = self.redis_top()?;
         let pages = self.parts.iter().map(|(key, page)| (named(key.clone()), page.value.clone())).collect();
-        ScannedCollection::assemble(&named(self.key.clone()).hash, top.value.clone(), pages)
+        ScannedCollection::assemble(&named(self.key.clone()).hash, top.kind, top.value.clone(), pages)
     }
 
-    fn field_key(&self, hash: Hash, name: &[u8]) -> Key {
+    fn field_key(&self, hash: Header, name: &[u8]) -> Key {
         Key::new(self.key.hash.clone(), [&self.key.sort[..], &hash.prefix(), name].concat())
     }
 
-    fn fields_span(&self, hash: Hash) -> Span {
+    fn fields_span(&self, hash: Header) -> Span {
         Span::Within(self.key.hash.clone(), self.field_key(hash, b"").sort)
     }
 
@@ -131,7 +126,7 @@ impl Importer {
     pub fn swap<'a>(&'a self, swaps: &'a [Swap<'a>]) -> BoxFuture<'a, Result<bool, ImportError>> {
         Box::pin(async move {
             let table = self.keys.table().ok_or(Failure::WRONG_TYPE)?.at_primary();
-            let (mut records, mut collections, mut new_hashes) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut records, mut collections) = (Vec::new(), Vec::new());
             for swap @ Swap { wanted, unchanged, .. } in swaps {
                 if let (Some(collection), Some(top)) = (wanted.collection(), &wanted.top) {
                     records.extend(
@@ -139,24 +134,13 @@ impl Importer {
                     );
                     collections.push((wanted.key.clone(), collection, options_of(top)));
                 } else {
-                    let hash = add_records(&table, swap, &mut records).await.map_err(Failure::from)?;
-                    new_hashes.push((swap, hash));
+                    add_records(swap, &mut records);
                 }
             }
-            let is_applied = match collections.is_empty() {
-                true => table
-                    .write_atomic(records.into_iter().collect())
-                    .await
-                    .map_err(Failure::from)?
-                    .is_applied(),
-                false => self.write_with_collections(records, collections).await?,
-            };
-            for (Swap { current, wanted, .. }, hash) in new_hashes {
-                if let Some(unused) = if is_applied { current.hash() } else { hash } {
-                    table.delete_range(wanted.fields_span(unused)).await.map_err(Failure::from)?;
-                }
+            if !collections.is_empty() {
+                return Ok(self.write_with_collections(records, collections).await?);
             }
-            Ok(is_applied)
+            Ok(table.write_atomic(records.into_iter().collect()).await.map_err(Failure::from)?.is_applied())
         })
     }
 
@@ -199,39 +183,10 @@ impl Importer {
     }
 }
 
-/// Adds the mutations that replace a value which is no collection. A hash gets a new generation, which is returned. Its fields are
-/// invisible until the top record names them, so those of a large hash are written at once.
-async fn add_records(
-    table: &Table,
-    Swap { wanted, unchanged, .. }: &Swap<'_>,
-    records: &mut Vec<Mutation>,
-) -> undb_sdk::Result<Option<Hash>> {
-    let hash = wanted.hash().map(|hash| Hash { len: hash.len, ..Hash::fresh() });
-    let (mut batch, mut bytes) = (Batch::new(), 0);
-    if let (Some(hash), Some(top)) = (hash, &wanted.top) {
-        for (name, value) in wanted.fields().collect::<Vec<_>>() {
-            let key = wanted.field_key(hash, name);
-            bytes += key.hash.len() + key.sort.len() + value.len();
-            batch.push(Mutation::put_with(
-                key.clone(),
-                value.clone(),
-                options_of(top).kind(undb_types::redis_kind::FIELD),
-            ));
-            if bytes >= FIELD_BATCH_BYTES || batch.len() == BATCH_LEN_MAX {
-                table.write(std::mem::take(&mut batch)).await?;
-                // Another client may take these fields for garbage.
-                records.push(Mutation::check(key, Expect::Present));
-                bytes = 0;
-            }
-        }
-    }
-    records.extend(batch);
+/// Adds the mutations that replace a value by one that is no collection.
+fn add_records(Swap { wanted, unchanged, .. }: &Swap<'_>, records: &mut Vec<Mutation>) {
     let mut top = Some(match &wanted.top {
-        Some(top) => Mutation::put_with(
-            wanted.key.clone(),
-            hash.map_or_else(|| top.value.clone(), Hash::encode),
-            options_of(top),
-        ),
+        Some(top) => Mutation::put_with(wanted.key.clone(), top.value.clone(), options_of(top)),
         None => Mutation::delete(wanted.key.clone()),
     });
     for (key, version) in unchanged {
@@ -240,5 +195,4 @@ async fn add_records(
             None => Mutation::check(key, expect(*version)),
         });
     }
-    Ok(hash)
 }

@@ -23,7 +23,7 @@ use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 pub const BYTES_MAX: usize = 128 << 20;
 const READ_AT_ONCE: usize = 512;
 /// What a mutation counts for in addition to its key and value.
-pub(super) const MUTATION_BYTES: usize = 64;
+const MUTATION_BYTES: usize = 64;
 
 /// Returns true if a write that fails in this way has certainly not been applied.
 pub fn is_refusal(failure: &Failure) -> bool {
@@ -86,13 +86,70 @@ pub(super) struct PageChanges {
     added_bytes: usize,
     removed: Vec<(PageId, Bytes)>,
     registered: Vec<Generation>,
-    /// Puts of other records that are committed like pages, each with the size of its value.
-    unreferenced: Vec<(Mutation, usize)>,
+    /// How many stored pages of each generation it has replaced.
+    replaced: HashMap<u64, usize>,
+    /// The entries that cover the pages which it has written ahead of its commit.
+    written_ahead: Vec<Registration>,
     /// How many more pages it may read before they are needed.
     read_ahead_left: usize,
 }
 
+impl PageChanges {
+    pub fn is_empty(&self) -> bool {
+        self.added.is_empty() && self.registered.is_empty()
+    }
+}
+
 impl Staged {
+    /// Returns the size of the pages that it has added and not written yet.
+    pub fn new_page_bytes(&self) -> usize {
+        self.state.lock().pages.added_bytes
+    }
+
+    /// Returns how many stored pages of a collection it has replaced.
+    pub fn replaced_pages(&self, generation: u64) -> usize {
+        self.state.lock().pages.replaced.get(&generation).copied().unwrap_or(0)
+    }
+
+    /// Returns how many of these pages it has not added itself.
+    pub fn count_stored_pages(&self, generation: u64, numbers: &[u64]) -> usize {
+        let added = &self.state.lock().pages.added;
+        numbers.iter().filter(|number| !added.contains_key(&PageId { generation, number: **number })).count()
+    }
+
+    /// Writes the pages of a new collection now, and forgets all pages that it has read, so that a copy needs little memory.
+    /// Nothing refers to them until the commit, and the collector removes them if there is none.
+    pub async fn write_pages_ahead(&self, key: &Bytes, generation: u64) -> Result<(), Failure> {
+        let (puts, overdraws, mut registrations) = {
+            let state = &mut *self.state.lock();
+            let own = state.pages.added.extract_if(|id, _| id.generation == generation);
+            let puts: Vec<SizedMutation> =
+                own.map(|(id, (key, page))| put_page(id, &key, &page, state.may_overdraw)).collect();
+            state.pages.added_bytes = state.pages.added.values().map(|(_, page)| page.len()).sum();
+            (puts, state.may_overdraw, std::mem::take(&mut state.pages.written_ahead))
+        };
+        *self.source.fetched.lock() = Default::default();
+        let written = async {
+            if !registrations.iter().any(|registration| registration.covers(generation)) {
+                let generations = vec![(key.clone(), generation)];
+                registrations.push(
+                    Registration::new(&self.table, self.registry(), self.own_ms, generations, overdraws)
+                        .await?,
+                );
+            }
+            for batch in batches(puts) {
+                for registration in &mut registrations {
+                    registration.renew().await?;
+                }
+                self.table.write_atomic(batch, Vec::new()).await?;
+            }
+            Ok(())
+        };
+        let written = written.await;
+        self.state.lock().pages.written_ahead = registrations;
+        written.map_err(|failure| self.fail(failure))
+    }
+
     /// Returns the name under which the proxy remembers a page. It depends on the table and the key, because an SDK client can
     /// store a page with any id under a key of its own, and that page must not pass for the page of another key.
     fn cached_as(&self, key: &Bytes, id: PageId) -> PageId {
@@ -207,7 +264,10 @@ impl Staged {
         for id in removed.into_iter().map(|number| PageId { generation, number }) {
             match pages.added.remove(&id) {
                 Some((_, page)) => pages.added_bytes -= page.len(),
-                None => pages.removed.push((id, key.clone())),
+                None => {
+                    pages.removed.push((id, key.clone()));
+                    *pages.replaced.entry(generation).or_default() += 1;
+                }
             }
         }
         for (number, page) in added {
@@ -228,11 +288,6 @@ impl Staged {
         self.state.lock().pages.registered.push((key.clone(), generation));
     }
 
-    /// Adds records that only the commit makes visible, each with the size of its value. Their generation must be registered.
-    pub fn add_unreferenced(&self, puts: impl Iterator<Item = (Mutation, usize)>) {
-        self.state.lock().pages.unreferenced.extend(puts);
-    }
-
     /// Writes the transaction's batch, of about `bytes`, together with its pages. The index of a failed condition is one of `records`.
     pub(super) async fn write_with_pages(
         &self,
@@ -251,21 +306,9 @@ impl Staged {
         let changes = std::mem::take(&mut self.state.lock().pages);
         // A commit that only drains collections may exceed a quota, so that a full table can be emptied.
         let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
-        let put = |(id, (key, page)): (&PageId, &(Bytes, Bytes))| {
-            let put = Mutation::put_with(
-                id.key(key),
-                page.clone(),
-                PutOptions::new().kind(KIND_PAGE).expiry(Expiry::Forever),
-            );
-            (may_overdraw(put), key.len() + page.len() + MUTATION_BYTES)
-        };
         let delete = |key: Key| (Mutation::delete(&key), key.hash.len() + key.sort.len() + MUTATION_BYTES);
-        let mut puts: Vec<_> = changes.added.iter().map(put).collect();
-        for (put, bytes) in &changes.unreferenced {
-            // A hash tag and zero bytes can each double a key.
-            let key_bytes = 4 * put.key().hash.len() + put.key().sort.len();
-            puts.push((may_overdraw(put.clone()), key_bytes + bytes + MUTATION_BYTES));
-        }
+        let puts: Vec<_> =
+            changes.added.iter().map(|(id, (key, page))| put_page(*id, key, page, is_shrinking)).collect();
         let mut deletes: Vec<_> = changes.removed.iter().map(|(id, key)| delete(id.key(key))).collect();
 
         let generations = changes.registered.clone();
@@ -290,13 +333,12 @@ impl Staged {
                     }
                 }
             }
-            self.renew_copies().await?;
+            changes.written_ahead.iter().try_for_each(Registration::check_age)?;
             let checks = self.listing_checks().await?;
             registration.check_age().map(|()| checks)
         };
         let outcome = match prepared.await {
             Ok(Some(checks)) => {
-                self.state.lock().copies.may_be_committed = true;
                 let batch: Batch = records.into_iter().map(may_overdraw).collect();
                 match self.write_commit(batch, checks).await {
                     // The batch may have been applied, so its pages must stay.
@@ -308,7 +350,6 @@ impl Staged {
             Err(failure) => Err(failure),
         };
         let is_applied = outcome.as_ref().is_ok_and(WriteOutcome::is_applied);
-        self.state.lock().copies.may_be_committed = is_applied;
         if is_applied {
             changes.removed.iter().for_each(|(id, key)| self.source.cache.remove(self.cached_as(key, *id)));
             changes
@@ -317,7 +358,6 @@ impl Staged {
                 .for_each(|(id, (key, page))| self.source.cache.insert(self.cached_as(key, *id), page));
         } else if !is_together {
             deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
-            deletes.extend(changes.unreferenced.iter().map(|(put, _)| delete(put.key().clone())));
         }
         if let Err(failure) = self.remove_unused(deletes).await {
             tracing::debug!(reason = %failure.0, "unused pages remain until their collection is deleted");
@@ -342,7 +382,7 @@ impl Staged {
     /// Waits until the shards of some keys have applied the commit.
     ///
     /// IMPORTANT: a commit across shards is answered while its keys are still locked, and a read waits for the lock. If the old
-    /// pages or fields were removed before that, a backup or a link could get the old top record without them.
+    /// pages were removed before that, a backup or a link could get the old top record without them.
     pub(super) async fn until_applied(&self, mut keys: Vec<Bytes>) -> Result<(), Failure> {
         keys.sort_unstable();
         keys.dedup();
@@ -365,8 +405,17 @@ impl Staged {
     }
 }
 
+fn put_page(id: PageId, key: &Bytes, page: &Bytes, overdraws: bool) -> SizedMutation {
+    let put = Mutation::put_with(
+        id.key(key),
+        page.clone(),
+        PutOptions::new().kind(KIND_PAGE).expiry(Expiry::Forever),
+    );
+    (if overdraws { put.overdrawing() } else { put }, key.len() + page.len() + MUTATION_BYTES)
+}
+
 /// Puts mutations of one shard into as few batches as the limits allow.
-pub(super) fn batches(mutations: Vec<SizedMutation>) -> Vec<Batch> {
+fn batches(mutations: Vec<SizedMutation>) -> Vec<Batch> {
     let (mut rest, mut batches) = (mutations.into_iter().peekable(), Vec::new());
     while let Some((first, mut bytes)) = rest.next() {
         let mut batch = Batch::new().and(first);

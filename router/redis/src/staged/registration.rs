@@ -48,6 +48,11 @@ impl Registration {
         Ok(registration)
     }
 
+    /// Returns true if it has an entry for a generation.
+    pub fn covers(&self, generation: u64) -> bool {
+        self.generations.iter().any(|(_, own)| *own == generation)
+    }
+
     /// Renews the entries if that is due. It fails if the collector may soon take the generations for garbage.
     pub async fn renew(&mut self) -> Result<(), Failure> {
         if self.renewed_at.elapsed() > RENEWAL_INTERVAL {

@@ -7,7 +7,6 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use undb_redis::Importer;
 use undb_sdk::{Expect, Expiry, PutOptions};
 use undb_types::redis_kind::{HASH, PAGED_STRING};
 
@@ -90,9 +89,6 @@ pub async fn run(args: Args) -> Outcome {
             Some(string) if string.version == top.version => Some(string),
             _ => redis::read(&table, &stored).await?,
         };
-    }
-    if outcome.clone().change().is_some_and(|change| change.existed) {
-        redis::remove_unused_fields(&Importer::new(table), &stored).await;
     }
     if args.json {
         let applied = outcome.is_applied();

@@ -6,13 +6,11 @@ use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
-use futures::StreamExt;
 use std::ffi::OsString;
-use undb_redis::{Importer, RedisPart, Selection};
+use undb_redis::{RedisPart, Selection};
 use undb_sdk::{Batch, Key, Kind, Mutation, Span, Table};
 
 const BATCH_LEN: u32 = 1000;
-const CONCURRENT_HASHES_MAX: usize = 64;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,13 +57,12 @@ pub async fn run(args: Args) -> Outcome {
         _ => args.keys.into_iter().map(|k| args.flags.key(Some(k))).collect::<Outcome<_>>()?,
     };
     let table = args.on.open().await?;
-    let (importer, mut absent) = (Importer::new(table.clone()), None);
+    let mut absent = None;
     for key in &keys {
         let stored = redis::writable(&table, key).await?;
         if !table.clone().for_application().delete(&stored).await? {
             absent.get_or_insert_with(|| io::absent(key));
         }
-        redis::remove_unused_fields(&importer, &stored).await;
     }
     absent.map_or(Ok(Exit::Ok), Err)
 }
@@ -74,23 +71,13 @@ pub async fn run(args: Args) -> Outcome {
 /// that range also holds the keys whose hash tag has the prefix.
 async fn delete_prefix(table: &Table, prefix: Bytes, skips_tagged: bool) -> Outcome<usize> {
     let selection = Selection::new(table.clone(), Span::Prefix(prefix), skips_tagged)?;
-    let (mut scan, importer, mut deleted) =
-        (selection.scan(false, true, BATCH_LEN)?, Importer::new(table.clone()), 0);
+    let (mut scan, mut deleted) = (selection.scan(false, true, BATCH_LEN)?, 0);
     while let Some(page) = redis::next_page(&mut scan).await? {
-        let (mut keys, mut hashes) = (Vec::new(), Vec::new());
-        for (key, record) in page {
-            match RedisPart::of(&key, record.kind) {
-                None => keys.push(key),
-                Some(RedisPart::Field(top)) => hashes.push(top),
-                // Proxies remove unused pages. A page may belong to a write that is about to commit.
-                Some(RedisPart::Page(_) | RedisPart::Registry) => {}
-            }
-        }
+        // Proxies remove unused parts. One may belong to a write that is about to commit.
+        let tops = page.into_iter().filter(|(key, record)| RedisPart::of(key, record.kind).is_none());
+        let keys: Vec<Key> = tops.map(|(key, _)| key).collect();
         delete_all(&table.clone().for_application(), &keys).await?;
         deleted += keys.len();
-        hashes.dedup();
-        let remove = |top| redis::remove_unused_fields(&importer, top);
-        futures::stream::iter(&hashes).for_each_concurrent(CONCURRENT_HASHES_MAX, remove).await;
     }
     Ok(deleted)
 }

@@ -8,7 +8,6 @@ use crate::output;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-use undb_redis::Importer;
 use undb_sdk::{Expect, Expiry, PutOptions};
 
 const EXAMPLES: &str = "\
@@ -76,9 +75,6 @@ pub async fn run(args: Args) -> Outcome {
     let table = args.on.open().await?;
     let stored = redis::writable(&table, &key).await?;
     let change = io::applied(&key, table.clone().for_application().put_with(&stored, value, options).await?)?;
-    if change.existed {
-        redis::remove_unused_fields(&Importer::new(table), &stored).await;
-    }
     if args.json {
         output::line(serde_json::json!({"version": change.version, "existed": change.existed}).to_string())?;
     }

@@ -3,11 +3,11 @@
 use super::io;
 use crate::exit::{Failure, Outcome};
 use crate::output;
+use bytes::Bytes;
+use undb_redis::export::{ReadError, fields_of};
 use undb_redis::{Importer, RedisPart, SelectionScan, is_redis_top};
 use undb_sdk::{ErrorCode, Key, Record, Table};
 use undb_types::redis_kind::{BOOKKEEPING, FIELD, HASH, PAGE, PAGED_STRING};
-
-pub use undb_import::remove_unused_fields;
 
 /// A search that has read this many keys says why it takes long.
 const LONG_SEARCH_KEYS: u64 = 1_000_000;
@@ -42,6 +42,19 @@ pub async fn read(table: &Table, stored: &Key) -> Outcome<Option<Record>> {
         }
         record => Ok(record),
     }
+}
+
+/// Returns up to `limit` fields of a hash that a scan has met, unless the scan meets them itself.
+pub async fn fields(table: &Table, stored: &Key, top: &Record, limit: u64) -> Outcome<Vec<(Bytes, Bytes)>> {
+    fields_of(table, stored, top, usize::try_from(limit).unwrap_or(usize::MAX)).await.map_err(|error| {
+        match error {
+            ReadError::Table(error) => error.into(),
+            other => Failure::invalid(format!(
+                "cannot show the fields of `{}`: {other}; use `undb resp HSCAN`",
+                io::shown(stored)
+            )),
+        }
+    })
 }
 
 /// Refuses a sort key that is probably meant as a field of a Redis hash, because `undb kv scan` prints both alike. A record that

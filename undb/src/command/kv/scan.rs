@@ -99,7 +99,7 @@ pub async fn run(args: Args) -> Outcome {
 async fn print(args: Args, table: Table, span: Span) -> Outcome {
     let keys_only = args.keys_only || args.count;
     let limit = args.limit.unwrap_or(u64::MAX);
-    let selection = Selection::new(table, span.clone(), args.skip_tagged)?;
+    let selection = Selection::new(table.clone(), span.clone(), args.skip_tagged)?;
     let mut scan =
         selection.scan(args.reverse, keys_only, u32::try_from(limit.clamp(1, 1000)).unwrap_or(1000))?;
     let mut has_warned = false;
@@ -111,7 +111,10 @@ async fn print(args: Args, table: Table, span: Span) -> Outcome {
         let hides_internal = !(args.json || args.raw || args.base64 || args.count);
         let shown =
             page.into_iter().filter(|(_, record)| !(hides_internal && redis_kind::is_internal(record.kind)));
-        for (key, record) in shown.take(usize::try_from(left).unwrap_or(usize::MAX)) {
+        for (key, record) in shown {
+            if left == 0 {
+                break;
+            }
             left -= 1;
             count += 1;
             let name = selection.name(&key);
@@ -125,6 +128,13 @@ async fn print(args: Args, table: Table, span: Span) -> Outcome {
             }
             if !args.count {
                 write_record(&mut out, &args, if hides_internal { &name } else { &key }, &record, !keys_only);
+            }
+            if hides_internal && record.kind == redis_kind::HASH {
+                for (field, value) in redis::fields(&table, &key, &record, left).await? {
+                    left -= 1;
+                    let record = Record { value, ..Record::default() };
+                    write_record(&mut out, &args, &Key::new(name.hash.clone(), field), &record, !keys_only);
+                }
             }
         }
         if args.json || (!args.raw && output::is_terminal()) {

@@ -63,7 +63,8 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
         }
         p.muted {
             "Records are read with your own token, and cannot be changed here. Write a byte as " code { "\\xNN" }
-            " and a backslash as " code { "\\\\" } ". With an exact key, the prefix applies to its sort keys."
+            " and a backslash as " code { "\\\\" } ". With an exact key, the prefix applies to its sort keys. "
+            "A hash is followed by up to 20 of its fields, or by 1,000 if its key is exact."
         }
     };
     Ok(Page { title: "Keys".into(), html, json: json!({"keys": json}) })
@@ -88,16 +89,19 @@ fn query(params: &Params) -> Result<Option<RecordQuery>, Problem> {
 }
 
 fn row((key, record): &(Key, Record), value_bytes_max: usize) -> RecordRow {
+    // The top record of a collection holds only its encoding.
+    let value =
+        if redis_kind::is_collection_top(record.kind, &record.value) { &[][..] } else { &record.value };
     RecordRow {
         key: escape(&key.hash),
         sort_key: escape(&key.sort),
-        value: escape(&record.value[..record.value.len().min(value_bytes_max)]),
-        is_cut: record.value.len() > value_bytes_max,
+        value: escape(&value[..value.len().min(value_bytes_max)]),
+        is_cut: value.len() > value_bytes_max,
         value_bytes: record.value.len() as u64,
-        r#type: redis_kind::type_name(record.kind).unwrap_or(if record.kind == 0 {
-            "string"
-        } else {
-            "part"
+        r#type: redis_kind::type_name(record.kind).unwrap_or(match record.kind {
+            0 => "string",
+            redis_kind::FIELD => "field",
+            _ => "part",
         }),
         expires_at_ms: Some(record.expire_at_ms).filter(|at_ms| *at_ms > 0),
     }

@@ -141,7 +141,11 @@ async fn a_hash_that_replaces_a_busy_string_during_an_expire_keeps_its_fields() 
     for reads_before in 0..5 {
         let mut client = Client::new(None);
         client.ask("SET k v").await;
-        let hash = crate::command::Hash { len: 1, ..crate::command::Hash::empty(7) };
+        let hash = crate::collection::Header {
+            generation: 7,
+            len: 1,
+            state: crate::collection::HeaderState::ExpiringFields,
+        };
         let options = |kind| PutOptions::new().kind(kind).ttl(Duration::from_secs(1));
         let replace = Batch::new()
             .and(Mutation::put_with(Key::new("k", ""), hash.encode(), options(1)))

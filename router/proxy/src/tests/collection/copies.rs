@@ -1,14 +1,13 @@
-//! RENAME and COPY of hashes whose fields are written before the commit.
+//! RENAME and COPY of hashes whose pages are written before the commit.
 
 use super::{call, collect_everything, context};
-use crate::command::HashFormat;
 use crate::resp::Reply;
 use crate::tests::Client;
 use std::sync::atomic::Ordering::Relaxed;
 
 const LEN: usize = 1000;
-/// A commit can check all fields with the shorter names. With the longer ones, the source must be marked.
-const NAME_LENS: [usize; 2] = [4, 4500];
+/// The commit holds all pages with the shorter names, but not with the longer ones.
+const NAME_LENS: [usize; 2] = [40, 4500];
 
 /// Returns a client whose hash `k` has `LEN` fields, of which `#` is the first. The hash `far:k` has one field.
 async fn two_hashes(name_len: usize) -> Client {
@@ -40,8 +39,8 @@ async fn a_rename_that_stops_at_any_write_has_happened_entirely_or_not_at_all() 
             collect_everything(&client).await;
             let found = [len(&client, "k").await, len(&client, "far:k").await];
             assert_eq!(found, if is_renamed { [0, LEN] } else { [LEN, 1] }, "{writes} writes");
-            // Besides its fields, each hash has a header and at most one entry in the registry.
-            assert!(client.memory.len() <= if is_renamed { LEN + 2 } else { LEN + 5 }, "{writes} writes");
+            let loser = if is_renamed { "k" } else { "far:k" };
+            assert!(client.memory.in_prefix(&loser.into(), &[3]).is_empty(), "{writes} writes");
             if has_finished {
                 assert!(is_renamed);
                 break;
@@ -59,7 +58,7 @@ async fn a_rename_loses_no_write_to_its_source() {
             let mut rename = Box::pin(call(context(&client), "RENAME k far:k"));
             for _ in 0..step {
                 if futures::poll!(&mut rename).is_ready() {
-                    assert!(step > 2);
+                    assert!(step > 1);
                     break 'steps;
                 }
             }
@@ -80,8 +79,6 @@ async fn a_copy_is_ordered_with_the_other_commands_of_its_transaction() {
     for name_len in NAME_LENS {
         let mut client = two_hashes(name_len).await;
         client.expect(&[("COPY k far:k", ":0"), ("COPY k c", ":1"), ("TTL c", ":100000")]).await;
-        let source = context(&client).hash_at(&"k".into()).await.expect("a read").expect("a hash");
-        assert_eq!(source.format, HashFormat::Registered);
         for line in
             ["MULTI", "HSET k a 1", "HDEL k #", "RENAME k t", "HINCRBY t a 1", "RENAME t c", "HMGET c a #"]
         {
@@ -89,6 +86,6 @@ async fn a_copy_is_ordered_with_the_other_commands_of_its_transaction() {
         }
         client.expect(&[("EXEC", "*6 :1 :1 +OK :2 +OK *2 $1 2 $-1"), ("EXISTS k t", ":0")]).await;
         collect_everything(&client).await;
-        assert_eq!([len(&client, "c").await, client.memory.len()], [LEN, LEN + 4]);
+        assert_eq!([len(&client, "c").await, client.memory.in_prefix(&"k".into(), &[]).len()], [LEN, 0]);
     }
 }

@@ -1,8 +1,8 @@
 //! Busy keys that are written through several proxies.
 
 use super::busy::{drain, keep_writing};
-use super::{KEY, call, context, context_without_registry};
-use crate::command::{Contender, Context, HashFormat, Job, top};
+use super::{KEY, call, context};
+use crate::command::{Contender, Context, Job, top};
 use crate::resp::Reply;
 use crate::tests::Client;
 use futures::future::join_all;
@@ -83,22 +83,6 @@ async fn a_write_over_a_hash_does_not_wait_for_its_own_turn() {
     let written = contender.context(&cx).overwrite(vec![Mutation::put(top(&KEY), "v")]).await;
     assert!(written.expect("a write").is_applied());
     assert_eq!((client.memory.granted_turns.load(Relaxed), began.elapsed().as_millis()), (1, 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_user_without_the_registry_continues_the_conversion_of_a_hash() {
-    let mut client = Client::new(None);
-    let hset = (0..1000).fold("HSET k".to_owned(), |line, n| line + &format!(" f{n} v"));
-    for line in [hset.as_str(), "EXPIRE k 40"] {
-        call(context_without_registry(&client), line).await.expect("a write");
-    }
-    *client.memory.writes_left.lock() = Some(2);
-    assert!(call(context(&client), "EXPIRE k 100").await.is_err());
-    *client.memory.writes_left.lock() = None;
-    let hash = context(&client).hash_at(&KEY).await.expect("a read").expect("a hash");
-    assert_eq!(hash.format, HashFormat::Converting);
-    assert_eq!(call(context_without_registry(&client), "EXPIRE k 100").await, Ok(Reply::Int(1)));
-    assert_eq!(client.ask("TTL k").await, ":100");
 }
 
 #[tokio::test]

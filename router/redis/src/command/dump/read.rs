@@ -2,65 +2,33 @@
 
 use super::encoded;
 use crate::Failure;
-use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet, Stream, StreamId};
-use crate::command::model::Item;
-use crate::command::{Contender, Context, Outcome, hash};
+use crate::collection::{
+    Hash, KIND_HASH, KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet, Stream, StreamId, hash_value,
+};
+use crate::command::model::{Item, is_paged_string};
+use crate::command::{Context, Outcome};
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::collections::HashMap;
 use undb_rdb::{self as rdb, Value};
 
-/// Returns the payload of a key as it was at one moment, or null.
+/// Returns the payload of a key, or null. It runs inside a transaction.
 pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
-    let mut contender = Contender::reader();
-    loop {
-        let attempt = try_payload(&contender.context(cx), key).await;
-        if let Some(reply) = contender.unless_expired(attempt)? {
-            return Ok(reply);
-        }
-        contender.lost(cx, std::slice::from_ref(key)).await?;
-    }
-}
-
-/// Returns `None` if the key has changed its type since it was first read.
-async fn try_payload(cx: &Context, key: &Bytes) -> Result<Option<Reply>, Failure> {
-    let outcome = match cx.item(key).await? {
-        Item::Absent => Ok(Reply::Null),
-        Item::Text(record) => Ok(encoded(&Value::String(record.value))),
-        item if item.is_paged_string() => cx
-            .text(key)
-            .await
-            .map(|text| text.map_or(Reply::Null, |text| encoded(&Value::String(text.value)))),
-        Item::Hash(..) => hash_payload(cx, key).await,
-        Item::Collection(record) if cx.is_staged() => {
+    match cx.item(key).await? {
+        Item::Collection(record) if !is_paged_string(&record) => {
             collection_payload(cx.clone(), key.clone(), record.kind).await
         }
-        Item::Collection(record) => {
-            let name = key.clone();
-            cx.job(key, move |cx| collection_payload(cx, name.clone(), record.kind)).read().await
-        }
-    };
-    match outcome {
-        Err(failure) if failure == Failure::WRONG_TYPE => Ok(None),
-        outcome => outcome.map(Some),
+        _ => Ok(cx.text(key).await?.map_or(Reply::Null, |text| encoded(&Value::String(text.value)))),
     }
 }
 
-async fn hash_payload(cx: &Context, key: &Bytes) -> Outcome {
-    let mut fields = Vec::new();
-    if let Reply::Map(pairs) = hash::hgetall(cx.clone(), vec![Bytes::new(), key.clone()]).await? {
-        for pair in pairs {
-            if let (Reply::Bulk(name), Reply::Bulk(value)) = pair {
-                fields.push((name, value));
-            }
-        }
-    }
-    Ok(if fields.is_empty() { Reply::Null } else { encoded(&Value::Hash(fields)) })
-}
-
-/// Runs inside a transaction.
 async fn collection_payload(cx: Context, key: Bytes, kind: u32) -> Outcome {
     let value = match kind {
+        KIND_HASH => {
+            let fields = Hash::open_or_new(&cx, &key).await?.all(true).await?;
+            let has_expiries = fields.iter().any(|field| field.expire_at_ms != 0);
+            hash_value(fields, has_expiries)
+        }
         KIND_LIST => {
             let Some(mut list) = List::open(&cx, &key).await? else { return Ok(Reply::Null) };
             Value::List(list.range(0..list.len()).await?)

@@ -1,31 +1,20 @@
 //! Writes a whole key, for RESTORE and for `undb import`.
-//!
-//! One transaction replaces the key. A hash that exceeds one commit then grows part by part only inside a transaction, or in
-//! the import of a user who may not write the collector's registry.
 
 use crate::Failure;
-use crate::collection::{Group, GroupState, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
-use crate::command::hash::expiry::field_expiry;
-use crate::command::hash::{new_hash, part_len, rewrite};
-use crate::command::model::{Hash, HashFormat, Item, any_field, top};
-use crate::command::{Contender, Context, FIELDS_MAX, Job, Outcome};
-use crate::keyspace::Fields;
+use crate::collection::{
+    FieldChange, Group, GroupState, Hash, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId,
+};
+use crate::command::model::top;
+use crate::command::{Context, Job, Work};
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::sync::Arc;
 use undb_rdb::{self as rdb, Value};
-use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation};
+use undb_sdk::{Batch, Expiry, Mutation};
 use undb_types::VALUE_BYTES_MAX;
 
-type Field = (Bytes, Bytes);
-
-/// What the transaction that replaces the key writes of a hash.
-#[derive(Clone, Copy)]
-struct FirstPart {
-    len: usize,
-    /// The generation that a copy should keep.
-    original: Option<u64>,
-}
+/// A value with more elements is never one record.
+const SINGLE_RECORD_LEN_MAX: usize = 2048;
 
 /// What happens if the key exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,125 +42,70 @@ pub async fn restore_value(
     expiry: Expiry,
     existing: Existing,
 ) -> Result<(), Failure> {
-    restore(cx, key, value, expiry, existing, None).await
-}
-
-/// Replaces a key by a copy of a hash. A small copy keeps the generation of the `original` if the table has no trace of the key,
-/// so that a copy of a table has the same records. Otherwise another client could be removing the fields of that generation.
-pub async fn restore_hash(
-    cx: &Context,
-    key: &Bytes,
-    original: Hash,
-    fields: Vec<Field>,
-    expiry: Expiry,
-) -> Result<(), Failure> {
-    let any = Fields { hash: key.clone(), prefix: any_field(), from: None, values: false };
-    let keeps_generation =
-        original.format == HashFormat::ExpiringFields && cx.keys.fields(any, 1).await?.0.is_empty();
-    let original = keeps_generation.then_some(original.generation);
-    restore(cx, key, Arc::new(Value::Hash(fields)), expiry, Existing::Replace, original).await
-}
-
-async fn restore(
-    cx: &Context,
-    key: &Bytes,
-    value: Arc<Value>,
-    expiry: Expiry,
-    existing: Existing,
-    original: Option<u64>,
-) -> Result<(), Failure> {
-    let first_len = match &*value {
-        Value::Hash(fields) => part_len(key, fields, field_bytes),
-        _ => 0,
-    };
-    if matches!(&*value, Value::Hash(fields) if first_len < fields.len())
-        && !cx.is_staged()
-        && cx.allows_large_hashes().await
-    {
-        let name = key.clone();
-        let work = move |cx: Context| {
-            let (key, value) = (name.clone(), value.clone());
-            async move {
-                existing.check(&cx, &key).await?;
-                if let Value::Hash(fields) = &*value {
-                    rewrite::replace(&cx, &key, fields, expiry).await?;
-                }
-                Ok(Reply::OK)
-            }
-        };
-        return cx.job(key, work).run_alone().await.map(drop);
-    }
-    let first = FirstPart { len: first_len, original };
-    let created = if cx.is_staged() {
-        create(cx.clone(), key.clone(), value.clone(), expiry, existing, first).await?
+    let name = key.clone();
+    let work: Work = Box::new(move |cx| {
+        let (key, value) = (name.clone(), value.clone());
+        Box::pin(async move {
+            existing.check(&cx, &key).await?;
+            replace(&cx, &key, &value, expiry).await.map(|()| Reply::OK)
+        })
+    });
+    let done = if cx.is_staged() {
+        work(cx.clone()).await
     } else {
-        let (keys, key, value) = (vec![(key.clone(), false)], key.clone(), value.clone());
-        Job::new(
-            cx.clone(),
-            keys,
-            Box::new(move |cx| Box::pin(create(cx, key.clone(), value.clone(), expiry, existing, first))),
-        )
-        .run()
-        .await?
+        Job::new(cx.clone(), vec![(key.clone(), false)], work).run().await
     };
-    let (Value::Hash(fields), Reply::Int(generation)) = (&*value, created) else { return Ok(()) };
-    let hash = Hash::empty(generation as u64);
-    let grown = grow_hash(cx, key, hash, &fields[first.len..]).await;
-    if let Err(failure) = &grown {
-        if let Some(staged) = &cx.staged {
-            staged.fail(failure.clone());
-        } else if matches!(failure.1, ErrorCode::TooLarge | ErrorCode::InvalidArgument) {
-            // The hash can never be completed, and a part of it must not pass for the whole.
-            let name = key.clone();
-            let discard = move |cx: Context| {
-                let key = name.clone();
-                async move {
-                    let delete = Mutation::delete(top(&key));
-                    cx.update(&key, |item| Ok((item.is_generation(hash).then_some(delete), Reply::OK))).await
-                }
-            };
-            cx.job(key, discard).run_on_key().await?;
-        }
+    done.map(drop)
+}
+
+/// Returns the put that replaces a key by a value, if one record holds it. It makes no request.
+pub async fn single_record(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry) -> Option<Mutation> {
+    let len = match value {
+        Value::String(_) => 1,
+        Value::List(elements) | Value::Set(elements) => elements.len(),
+        Value::SortedSet(members) => members.len(),
+        Value::Hash(fields) => fields.len(),
+        Value::ExpiringHash(fields) => fields.len(),
+        Value::Stream(stream) => stream.entries.len(),
+    };
+    if len > SINGLE_RECORD_LEN_MAX {
+        return None;
     }
-    grown
+    let staged = cx.begin(Arc::default(), Arc::default());
+    staged.assume_read(top(key), None);
+    replace(&cx.inside(&staged), key, value, expiry).await.ok()?;
+    staged.only_put()
 }
 
-/// Replaces the key inside a transaction. For a hash, the reply is its generation.
-async fn create(
-    cx: Context,
-    key: Bytes,
-    value: Arc<Value>,
+async fn replace_by_hash(
+    cx: &Context,
+    key: &Bytes,
+    fields: Vec<FieldChange>,
     expiry: Expiry,
-    existing: Existing,
-    first: FirstPart,
-) -> Outcome {
-    existing.check(&cx, &key).await?;
-    let staged = cx.transaction()?;
-    // Half of a key must never be committed.
-    replace(&cx, &key, &value, expiry, first).await.map_err(|failure| staged.fail(failure))
+) -> Result<(), Failure> {
+    let mut hash = Hash::new(cx, key)?;
+    hash.expire(expiry).await?;
+    hash.change(fields).await?;
+    hash.save().await
 }
 
-async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, first: FirstPart) -> Outcome {
+async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry) -> Result<(), Failure> {
+    let field =
+        |name: &Bytes, value: &Bytes, expire_at_ms: u64| (name.clone(), Some((value.clone(), expire_at_ms)));
     match value {
-        Value::String(string) => {
-            cx.put_string(key, string.clone(), expiry, VALUE_BYTES_MAX).await?;
-            return Ok(Reply::OK);
-        }
+        Value::String(string) => return cx.put_string(key, string.clone(), expiry, VALUE_BYTES_MAX).await,
         Value::Hash(fields) => {
-            let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
-            cx.remove(key).await?;
-            let mut hash = new_hash(cx, key, fields.len() as u64).await?;
-            if let Some(generation) =
-                first.original.filter(|_| is_absent && hash.format == HashFormat::ExpiringFields)
-            {
-                hash.generation = generation;
-                cx.transaction()?.assume_empty(key, hash.prefix());
-            }
-            let fields = fields[..first.len].iter().collect();
-            cx.keys
-                .write(add_fields(key, hash, fields, [expiry, hash.field_expiry(expiry)], Expect::Absent))
-                .await?;
-            return Ok(Reply::Int(hash.generation as i64));
+            return replace_by_hash(
+                cx,
+                key,
+                fields.iter().map(|(name, value)| field(name, value, 0)).collect(),
+                expiry,
+            )
+            .await;
+        }
+        Value::ExpiringHash(fields) => {
+            let fields = fields.iter().map(|(name, value, at_ms)| field(name, value, *at_ms)).collect();
+            return replace_by_hash(cx, key, fields, expiry).await;
         }
         Value::List(elements) => {
             let mut list = List::new(cx, key)?;
@@ -196,51 +130,6 @@ async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, first
     }
     if !matches!(expiry, Expiry::Never) {
         cx.keys.write(Batch::new().and(Mutation::set_expiry(top(key), expiry))).await?;
-    }
-    Ok(Reply::OK)
-}
-
-fn field_bytes((name, value): &Field) -> usize {
-    name.len() + value.len()
-}
-
-/// Returns a batch that adds fields which the hash does not have.
-fn add_fields(
-    key: &Bytes,
-    hash: Hash,
-    fields: Vec<&Field>,
-    [of_hash, of_fields]: [Expiry; 2],
-    unchanged: Expect,
-) -> Batch {
-    let grown = Hash { len: hash.len + fields.len() as u64, ..hash };
-    let mut batch = Batch::new().and(grown.put(key, of_hash).when(unchanged));
-    for (name, value) in fields {
-        batch.push(hash.put_field(key, name, value.clone(), of_fields));
-    }
-    batch
-}
-
-/// Adds the remaining fields to a new hash. What other clients do to the key meanwhile counts as having happened later.
-async fn grow_hash(cx: &Context, key: &Bytes, created: Hash, mut fields: &[Field]) -> Result<(), Failure> {
-    let mut contender = Contender::writer();
-    while !fields.is_empty() {
-        let (hash, record) = match cx.item(key).await? {
-            Item::Hash(hash, record) if hash.generation == created.generation => (hash, record),
-            _ => return Ok(()),
-        };
-        let next = &fields[..fields.len().min(FIELDS_MAX)];
-        let (part, rest) = fields.split_at(part_len(key, next, field_bytes));
-        let found = cx.keys.get(part.iter().map(|(name, _)| hash.field(key, name)).collect(), false).await?;
-        let absent =
-            part.iter().zip(found).filter_map(|(field, found)| found.is_none().then_some(field)).collect();
-        let expiries = [Expiry::Keep, field_expiry(cx, key, hash, &record).await?];
-        let batch = add_fields(key, hash, absent, expiries, Expect::Version(record.version));
-        let is_applied = contender.context(cx).keys.write(batch).await?.is_applied();
-        if is_applied {
-            (fields, contender) = (rest, Contender::writer());
-        } else {
-            contender.lost(cx, std::slice::from_ref(key)).await?;
-        }
     }
     Ok(())
 }

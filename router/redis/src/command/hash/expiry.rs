@@ -1,182 +1,128 @@
-//! The expiry of a hash, and the conversion of a large hash to the format in which its fields need none.
-//!
-//! **Invariant.** No field expires before its hash. Every write of a field is conditional on the meta record's version, so no
-//! field gets an expiry once that record has left `HashFormat::ExpiringFields`. A conversion of many fields has three steps:
-//!
-//! 1. Register the generation, and mark the hash as `Converting`.
-//! 2. Remove the expiry of all fields. This needs no condition, so it never conflicts with writers.
-//! 3. Mark the hash as `Registered`. Only now can its expiry change.
-//!
-//! After a crash at any step, the hash has all its fields and its old expiry, and the next EXPIRE continues.
+//! HEXPIRE and its family, with the replies of Redis 7.4.
 
-mod level_3;
-
-pub use level_3::expire_in_steps;
-
-use super::{SMALL_LEN_MAX, names_of, part_len};
+use super::get_all;
 use crate::Failure;
-use crate::command::model::{Hash, HashFormat, Item, same_expiry, top};
-use crate::command::{Context, FIELDS_MAX, unless_hash};
-use crate::keyspace::{Fields, Found};
+use crate::collection::Hash;
+use crate::command::args::{integer, is, parse_integer};
+use crate::command::table::command_list;
+use crate::command::{Command, Context, Outcome};
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_sdk::{Batch, Expiry, Mutation, Record};
+use std::collections::BTreeMap;
 
-/// Returns the expiry for a field that is written now. The write must be conditional on the version of `top`.
-pub async fn field_expiry(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Expiry, Failure> {
-    if hash.format != HashFormat::ExpiringFields {
-        return Ok(Expiry::Forever);
+/// The latest expiry that Redis accepts for a field.
+const TIME_MAX_MS: i64 = (1 << 46) - 1;
+const NO_FIELD: i64 = -2;
+const NO_EXPIRY: i64 = -1;
+
+pub fn commands() -> Vec<Command> {
+    command_list! {
+        "hexpire" -6 (1,1,1) Atomic hexpire; "hpexpire" -6 (1,1,1) Atomic hexpire;
+        "hexpireat" -6 (1,1,1) Atomic hexpire; "hpexpireat" -6 (1,1,1) Atomic hexpire;
+        "httl" -5 (1,1,1) Snapshot [AnySite] httl; "hpttl" -5 (1,1,1) Snapshot [AnySite] httl;
+        "hexpiretime" -5 (1,1,1) Snapshot [AnySite] httl; "hpexpiretime" -5 (1,1,1) Snapshot [AnySite] httl;
+        "hpersist" -5 (1,1,1) Atomic hpersist;
     }
-    // Only the store can tell when a relative or default expiry of this transaction ends.
-    if let Some(expiry) = undecided_expiry(cx, key) {
-        return Ok(expiry);
-    }
-    Ok(if level_3::is_changing(cx, key, hash, top).await? { Expiry::Forever } else { same_expiry(top) })
 }
 
-fn undecided_expiry(cx: &Context, key: &Bytes) -> Option<Expiry> {
-    cx.staged.as_ref()?.undecided_expiry(key)
+/// Returns the unit of a command's times in milliseconds, and the time from which they count.
+fn scale(cx: &Context, command: &[u8]) -> (i64, i64) {
+    let name = command.to_ascii_lowercase();
+    let is_absolute = name.ends_with(b"at") || name.ends_with(b"time");
+    (if name.starts_with(b"hp") { 1 } else { 1000 }, if is_absolute { 0 } else { cx.now_ms() as i64 })
 }
 
-fn may_expire(cx: &Context, key: &Bytes, top: &Record) -> bool {
-    top.expire_at_ms != 0 || undecided_expiry(cx, key).is_some()
-}
-
-/// Returns true if a proxy of level 3, whose EXPIRE does not read the format, has given the fields of a registered hash an
-/// expiry. They would vanish too early once the hash gets a later one. Only the first fields are checked.
-async fn has_expiring_fields(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<bool, Failure> {
-    if top.expire_at_ms == 0 {
-        return Ok(false);
-    }
-    // The read is outside the transaction, so that it does not conflict with the writers of these fields.
-    let keys = cx.whole.at_primary().unwrap_or_else(|| cx.whole.clone());
-    let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from: None, values: false };
-    let (first, _) = keys.fields(asked, SMALL_LEN_MAX as usize).await?;
-    Ok(first.iter().any(|field| field.record.expire_at_ms != 0))
-}
-
-/// Stages a new expiry of a hash. Returns false, and stages nothing, if the command `is_alone` and would change many fields.
-pub async fn expire_hash(cx: &Context, key: &Bytes, expiry: Expiry, is_alone: bool) -> Result<bool, Failure> {
-    let Item::Hash(hash, record) = cx.item(key).await? else { return Err(Failure::CONTENDED) };
-    let is_long = is_alone && hash.len > FIELDS_MAX as u64;
-    let converts = match hash.format {
-        HashFormat::ExpiringFields => hash.len > SMALL_LEN_MAX && cx.allows_large_hashes().await,
-        HashFormat::Converting => true,
-        HashFormat::Registered | HashFormat::Copying => has_expiring_fields(cx, key, hash, &record).await?,
+/// Parses `FIELDS numfields field [field ...]`.
+fn field_names(words: &[Bytes]) -> Result<&[Bytes], Failure> {
+    let Some((count, names)) =
+        words.split_first().filter(|(word, _)| is(word, "FIELDS")).and_then(|(_, rest)| rest.split_first())
+    else {
+        return Err(Failure::new("ERR Mandatory argument FIELDS is missing or not at the right position"));
     };
-    if converts {
-        if is_long && may_expire(cx, key, &record) {
-            return Ok(false);
-        }
-        convert(cx, key, hash, &record).await?;
-    } else if hash.format == HashFormat::ExpiringFields {
-        if is_long {
-            return Ok(false);
-        }
-        expire_fields(cx, key, hash, expiry).await?;
+    match parse_integer(count) {
+        Some(count) if count == names.len() as i64 && count > 0 => Ok(names),
+        Some(1..) => Err(Failure::new("ERR The `numfields` parameter must match the number of arguments")),
+        _ => Err(Failure::new("ERR Parameter `numFields` should be greater than 0")),
     }
-    cx.keys.write(Batch::new().and(Mutation::set_expiry(top(key), expiry))).await?;
-    // An expiry in the past has deleted the hash.
-    cx.drop_generation(key, hash).await;
-    Ok(true)
 }
 
-async fn expire_fields(cx: &Context, key: &Bytes, hash: Hash, expiry: Expiry) -> Result<(), Failure> {
-    let change = async {
-        let names = names_of(cx, key, hash).await?;
-        let batch = names.iter().map(|name| Mutation::set_expiry(hash.field(key, name), expiry)).collect();
-        cx.keys.write(batch).await.map(drop)
+/// What a command does to a field.
+enum Decision {
+    /// It leaves the field alone, with this reply.
+    Keep(i64),
+    /// It sets the expiry, where 0 removes it.
+    Expire(u64),
+    Delete,
+}
+
+/// Applies `decide` to the expiry of each named field, in the order of the names.
+async fn change(mut hash: Hash, names: &[Bytes], decide: impl Fn(u64) -> Decision) -> Outcome {
+    let (mut changed, mut replies) =
+        (BTreeMap::<&Bytes, Option<u64>>::new(), Vec::with_capacity(names.len()));
+    for (name, field) in names.iter().zip(hash.get(names, false).await?) {
+        let current = changed.get(name).copied().unwrap_or(field.map(|field| field.expire_at_ms));
+        let (reply, new) = match current.map_or(Decision::Keep(NO_FIELD), &decide) {
+            Decision::Keep(reply) => (reply, None),
+            Decision::Expire(at_ms) => (1, Some(Some(at_ms))),
+            Decision::Delete => (2, Some(None)),
+        };
+        changed.extend(new.map(|new| (name, new)));
+        replies.push(Reply::Int(reply));
+    }
+    hash.expire_fields(changed.iter().filter_map(|(name, new)| Some(((*name).clone(), (*new)?))).collect())
+        .await?;
+    hash.change(
+        changed.into_iter().filter(|(_, new)| new.is_none()).map(|(name, _)| (name.clone(), None)).collect(),
+    )
+    .await?;
+    hash.save().await.map(|()| Reply::Array(replies))
+}
+
+/// HEXPIRE, HPEXPIRE, HEXPIREAT or HPEXPIREAT key time [NX | XX | GT | LT] FIELDS numfields field [field ...]
+async fn hexpire(cx: Context, args: Vec<Bytes>) -> Outcome {
+    let hash = Hash::open_or_new(&cx, &args[1]).await?;
+    let (time, (unit, base)) = (integer(&args[2])?, scale(&cx, &args[0]));
+    if time < 0 {
+        return Err(Failure::new("ERR invalid expire time, must be >= 0"));
+    }
+    let at_ms =
+        time.checked_mul(unit).and_then(|ms| ms.checked_add(base)).filter(|at_ms| *at_ms <= TIME_MAX_MS);
+    let name = String::from_utf8_lossy(&args[0]).to_lowercase();
+    let at_ms = at_ms.ok_or(Failure::new(format!("ERR invalid expire time in '{name}' command")))? as u64;
+    let condition = ["NX", "XX", "GT", "LT"].into_iter().find(|condition| is(&args[3], condition));
+    let names = field_names(&args[3 + usize::from(condition.is_some())..])?;
+    let has_passed = at_ms <= cx.now_ms();
+    let decide = |old: u64| match condition {
+        Some("NX") if old != 0 => Decision::Keep(0),
+        Some("XX") if old == 0 => Decision::Keep(0),
+        Some("GT") if old == 0 || at_ms <= old => Decision::Keep(0),
+        Some("LT") if old != 0 && at_ms >= old => Decision::Keep(0),
+        _ if has_passed => Decision::Delete,
+        _ => Decision::Expire(at_ms),
     };
-    cx.transaction()?.probe(change).await
+    change(hash, names, decide).await
 }
 
-/// Converts a hash that is about to grow to `len` fields, if that changes few of them.
-pub(super) async fn convert_if_grown(
-    cx: &Context,
-    key: &Bytes,
-    hash: Hash,
-    top: &Record,
-    len: u64,
-) -> Result<Hash, Failure> {
-    let converts = hash.format == HashFormat::ExpiringFields
-        && len > hash.len.max(SMALL_LEN_MAX)
-        && (hash.len <= SMALL_LEN_MAX || !may_expire(cx, key, top))
-        && cx.allows_large_hashes().await;
-    if converts { Box::pin(convert(cx, key, hash, top)).await } else { Ok(hash) }
+/// HPERSIST key FIELDS numfields field [field ...]
+async fn hpersist(cx: Context, args: Vec<Bytes>) -> Outcome {
+    let hash = Hash::open_or_new(&cx, &args[1]).await?;
+    change(hash, field_names(&args[2..])?, |old| {
+        if old == 0 { Decision::Keep(NO_EXPIRY) } else { Decision::Expire(0) }
+    })
+    .await
 }
 
-/// Converts a hash within the context's transaction.
-async fn convert(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Hash, Failure> {
-    if may_expire(cx, key, top) {
-        expire_fields(cx, key, hash, Expiry::Forever).await?;
-    }
-    stage_format(cx, key, hash, HashFormat::Registered).await
-}
-
-async fn stage_format(cx: &Context, key: &Bytes, hash: Hash, format: HashFormat) -> Result<Hash, Failure> {
-    if hash.format == HashFormat::ExpiringFields {
-        cx.transaction()?.register(key, hash.generation);
-    }
-    let hash = Hash { format, ..hash };
-    cx.keys.write(Batch::new().and(hash.put(key, Expiry::Keep))).await?;
-    Ok(hash)
-}
-
-/// Converts the hash under a key in several commits, unless another client replaces it meanwhile.
-pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> {
-    let Item::Hash(hash, record) = cx.item(key).await? else { return Ok(()) };
-    let converts_again = matches!(hash.format, HashFormat::Registered | HashFormat::Copying)
-        && has_expiring_fields(cx, key, hash, &record).await?;
-    let format = if converts_again { hash.format } else { HashFormat::ExpiringFields };
-    if !advance(cx, key, hash, format, HashFormat::Converting).await? {
-        return Ok(());
-    }
-    let (cx, mut from) = (&cx.clone().at_primary_if(true), None);
-    loop {
-        let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from, values: false };
-        let (mut page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
-        page.retain(|field| field.record.expire_at_ms != 0);
-        while !page.is_empty() {
-            let len = part_len(key, &page, |field: &Found| field.key.sort.len());
-            let persist = |field: Found| Mutation::set_expiry(field.key, Expiry::Forever);
-            // The stores refuse this write of fields unless it has a guard of its own.
-            let batch: Batch = page.drain(..len).map(persist).map(unless_hash).collect();
-            cx.keys.write(batch).await?;
-        }
-        if next.is_none() {
-            return advance(cx, key, hash, HashFormat::Converting, HashFormat::Registered).await.map(drop);
-        }
-        from = next;
-    }
-}
-
-/// Makes every write of a field change the meta record's version, unless another client replaces the hash meanwhile.
-pub async fn mark_as_copying(cx: &Context, key: &Bytes, hash: Hash) -> Result<(), Failure> {
-    convert_in_steps(cx, key).await?;
-    advance(cx, key, hash, HashFormat::Registered, HashFormat::Copying).await.map(drop)
-}
-
-/// Commits the format `to` if the hash has the format `from`. Returns true if the hash then has the format `to`.
-async fn advance(
-    cx: &Context,
-    key: &Bytes,
-    hash: Hash,
-    from: HashFormat,
-    to: HashFormat,
-) -> Result<bool, Failure> {
-    let name = key.clone();
-    let work = move |cx: Context| {
-        let key = name.clone();
-        async move {
-            let Some(mut now) = cx.hash_at(&key).await?.filter(|now| now.generation == hash.generation)
-            else {
-                return Ok(Reply::flag(false));
-            };
-            if now.format == from {
-                now = stage_format(&cx, &key, now, to).await?;
-            }
-            Ok(Reply::flag(now.format == to))
-        }
+/// HTTL, HPTTL, HEXPIRETIME or HPEXPIRETIME key FIELDS numfields field [field ...]
+async fn httl(cx: Context, args: Vec<Bytes>) -> Outcome {
+    let fields = get_all(&cx, &args[1], field_names(&args[2..])?, false).await?;
+    let (unit, base) = scale(&cx, &args[0]);
+    let time = |expire_at_ms: u64| {
+        if expire_at_ms == 0 { NO_EXPIRY } else { (expire_at_ms as i64 - base + unit - 1) / unit }
     };
-    Ok(cx.job(key, work).run_on_key().await? == Reply::flag(true))
+    Ok(Reply::Array(
+        fields
+            .iter()
+            .map(|field| Reply::Int(field.as_ref().map_or(NO_FIELD, |field| time(field.expire_at_ms))))
+            .collect(),
+    ))
 }

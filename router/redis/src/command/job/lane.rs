@@ -57,7 +57,7 @@ const CONTENDED_LANES_MAX: usize = 4096;
 /// Which jobs of a table and user share a lane.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Route {
-    /// Transactions on one hash tag, or on one string or hash.
+    /// Transactions on one hash tag, or on one string.
     Named(Bytes),
     /// Transactions with several tags, or without keys.
     Mixed,
