@@ -44,7 +44,7 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
         |world: &World, words: &[&str]| undb(&[&["resp", "--proxy", &world.dev.resp], words].concat()).text();
     redis(&old, &["HSET", "{user}:1", "name", "Ada", "born", "1815"]);
     redis(&old, &["EXPIRE", "{user}:1", "9000"]);
-    assert!(old.dev.good(&["backup", "create", &place, "--all"]).contains("2 tables, 304 records"));
+    assert!(old.dev.good(&["backup", "create", &place, "--all"]).contains("2 tables, 302 records"));
     let id = listed(&place)[0]["id"].as_str().expect("an id").to_owned();
     assert!(undb(&["backup", "list", &place]).text().contains("default, timed"));
     assert!(undb(&["backup", "verify", &place]).text().contains(&format!("{id} is good")));

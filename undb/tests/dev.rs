@@ -162,7 +162,7 @@ fn a_hash_is_named_and_its_header_is_not_shown(dev: &Dev) {
     let scan = ["kv", "scan", "--key", "ada", "--limit", "1"];
     assert_eq!(dev.good(&scan), "ada\t(hash)\n");
     assert_eq!(dev.good(&["kv", "scan", "--key", "ada"]), "ada\t(hash)\nada\tborn\t1815\n");
-    assert!(dev.good(&[&scan[..], &["--raw"]].concat()).starts_with("ada\t\x01"));
+    assert!(dev.run(&[&scan[..], &["--raw"]].concat()).stdout.starts_with(b"ada\t\x03"));
     let got = dev.run(&["kv", "get", "ada"]);
     assert!(got.code != 0 && got.stdout.is_empty() && got.stderr.contains("is a hash"), "{}", got.stderr);
 

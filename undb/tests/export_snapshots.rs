@@ -57,6 +57,17 @@ async fn fill(redis: &RedisClient) {
     must(redis.repeat(&[board, hash]).await);
 }
 
+/// Replaces the hash of `fill` by one in the form of level 5, whose fields change in place.
+async fn make_hash_old(api: &str, table: &str, name: &str, fields: Vec<String>) {
+    let raw = must(crate::harness::connect(api).await.table(table).await).reading_raw();
+    let fields: Vec<_> = fields.into_iter().map(|field| (field, "0".to_owned())).collect();
+    crate::harness::put_old_hash(&raw, name, &fields).await;
+}
+
+fn players() -> Vec<String> {
+    (0..MEMBERS).map(|n| format!("player{n:04}")).collect()
+}
+
 /// Moves a point from the first player to the last one, in both values of `fill`.
 fn move_point(_round: usize) -> Vec<String> {
     let change = |(player, by): (usize, i64)| {
@@ -149,10 +160,10 @@ async fn read_hash(api: &str, table: &str, between: impl Future<Output = ()>) ->
 }
 
 #[tokio::test]
-async fn a_hash_that_changes_between_two_batches_is_not_returned() {
+async fn an_old_hash_that_changes_between_two_batches_is_not_returned() {
     let table = table("export-two-passes", 1).await;
     let redis = connect(&table).await;
-    fill(&redis).await;
+    make_hash_old(&dev().api, table.name(), "hash", players()).await;
     for change in ["HSET hash player0000 -1 player2999 1", "HSET hash a 0", "HDEL hash a"] {
         let between = async { must(redis.repeat(&[change.into()]).await) };
         let read = read_hash(&dev().api, table.name(), between).await;
@@ -172,7 +183,7 @@ fn field_totals(lines: &str) -> (usize, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()> {
+async fn a_secondary_site_exports_whole_old_hashes_or_says_what_to_do() -> Result<()> {
     const EXPORT: &str = "export --allow-inconsistent --table t";
     let dir = tempfile::tempdir().expect("temp dir");
     let [east, west] = ["east", "west"]
@@ -185,7 +196,8 @@ async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()
     primary.good(&format!("link add t --to {} --active", west.api)).await?;
     let redis = primary.redis("t").await?;
     fill(&redis).await;
-    redis.repeat(&["HSET small a 0 b 0".into()]).await?;
+    make_hash_old(&east.api, "t", "hash", players()).await;
+    make_hash_old(&east.api, "t", "small", vec!["a".into(), "b".into()]).await;
     secondary.catch_up("t").await?;
     let refused = secondary.run("export --table t").await?;
     assert!(refused.code != 0 && refused.says("--allow-inconsistent"), "{refused}");

@@ -240,7 +240,7 @@ async fn an_exported_record_that_has_expired_leaves_the_live_key_alone() {
         redis(&["mset", "string", "live", "hash", "live", "kept", "live"]);
         let imported = run(&["import", &dir.path().join(name).display().to_string()]);
         assert!(imported.code == 0 && imported.stderr.starts_with("1 row imported"), "{imported}");
-        assert!(imported.stderr.contains("3 expired rows skipped"), "{imported}");
+        assert!(imported.stderr.contains("2 expired rows skipped"), "{imported}");
         let values = ["string", "hash", "kept"].map(|key| run(&["kv", "get", key]).text());
         assert_eq!(values, ["live", "live", "old"], "{name}");
     }

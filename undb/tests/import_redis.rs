@@ -93,12 +93,11 @@ fn every_type_is_imported_from_a_snapshot_and_from_a_running_server() {
     assert_eq!(secure.code, 0, "{}", secure.stderr);
     assert_eq!(run(&mut proxy, "GET other"), Value::BulkString(b"3".to_vec()));
 
-    // Keys that cannot be represented are listed, and the others are imported.
     let newer = include_bytes!("../../router/rdb/tests/golden/redis-8.8.rdb");
     let piped = dev.run_fed(&["import", "--rejected", &rejected, "--format", "rdb", "-"], newer);
-    assert!(piped.code == 10 && piped.stderr.contains("2 keys rejected"), "{}", piped.stderr);
-    let listed = std::fs::read_to_string(&rejected).expect("the rejected keys");
-    assert!(listed.contains(r#""key":"expiring""#) && listed.contains("HPERSIST"), "{listed}");
+    assert_eq!(piped.code, 0, "{}", piped.stderr);
+    let expiries = Value::Array(vec![Value::Int(4_102_444_800_000), Value::Int(-1)]);
+    assert_eq!(run(&mut proxy, "HPEXPIRETIME expiring FIELDS 2 f g"), expiries);
     assert_eq!(run(&mut proxy, "XLEN stream"), Value::Int(2));
 }
 

@@ -108,7 +108,7 @@ async fn an_import_converts_tagged_keys(world: &World) {
     let file = world.dir.path().join("default.jsonl").display().to_string();
     world.dev.good(&["export", &file]);
     world.dev.good(&["import", "--table", "converted", &file]);
-    assert_eq!(names(&converted).await, ["cart:{7}"; 2], "a header and a field");
+    assert_eq!(names(&converted).await, ["cart:{7}"]);
     let redis = must(RedisClient::connect(&world.dev.resp, "converted").await);
     assert_eq!(must(redis.query::<String>("HGET cart:{7} apples").await), "3");
 }

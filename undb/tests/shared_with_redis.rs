@@ -1,6 +1,6 @@
 //! The Rust SDK neither misreads nor removes the values of Redis clients that share its table.
 
-use crate::harness::{Dev, RedisClient, http_response, must, patient_timeouts};
+use crate::harness::{Dev, RedisClient, http_response, must, patient_timeouts, put_old_hash};
 use futures::TryStreamExt;
 use undb_rows::{Plan, Wanted};
 use undb_sdk::{
@@ -36,8 +36,13 @@ async fn the_sdk_leaves_the_values_of_redis_clients_intact() {
     }
     for handle in [&table, &through_gateway] {
         for name in ["cart", "wish:{x}"] {
-            a_hash_changes_only_as_a_whole(&handle.tagged(), &table.tagged().reading_raw(), name, &redis)
-                .await;
+            an_old_hash_changes_only_as_a_whole(
+                &handle.tagged(),
+                &table.tagged().reading_raw(),
+                name,
+                &redis,
+            )
+            .await;
         }
     }
     for (client, table) in [(&direct, &table), (&client, &through_gateway)] {
@@ -71,11 +76,16 @@ async fn commit(table: &Table, mutation: Mutation) -> Result<CommitOutcome, Erro
     mutations.into_iter().fold(Commit::new(), |commit, one| commit.write(table, one)).run().await
 }
 
-async fn a_hash_changes_only_as_a_whole(table: &Table, raw: &Table, name: &'static str, redis: &RedisClient) {
+async fn an_old_hash_changes_only_as_a_whole(
+    table: &Table,
+    raw: &Table,
+    name: &'static str,
+    redis: &RedisClient,
+) {
     let stored = async || must(scan(raw, ScanOptions::over(Span::Within(name.into(), "".into()))).await);
     let create = async || {
         must(redis.run(&format!("DEL {name}")).await);
-        must(redis.run(&format!("HSET {name} a 1 b 2")).await);
+        put_old_hash(raw, name, &["a", "b"].map(|field| (field.into(), "1".into()))).await;
         stored().await
     };
     let records = create().await;
@@ -208,7 +218,6 @@ async fn events_before_marker(table: &Table, stream: &mut ChangeStream) -> Vec<(
 
 async fn a_stream_reports_a_hash_under_its_name(table: &Table, redis: &RedisClient) {
     let mut stream = must(table.changes(Span::Prefix("w".into()), ChangesFrom::Now).await);
-    // The second command writes only a field.
     for command in ["HSET w a 1 b 2", "HSET w a 3", "HDEL w b"] {
         must(redis.run(command).await);
         assert_eq!(events_before_marker(table, &mut stream).await, [(ChangeKind::Put, 1, 0)], "{command}");

@@ -129,7 +129,7 @@ fn pairs(count: usize) -> String {
 }
 
 fn a_hash_changes_as_a_whole(dev: &Dev) {
-    for (key, count) in [("cart", 2), ("cart:{7}", 1100)] {
+    for (key, count) in [("cart", 2), ("cart:{7}", 2200)] {
         let create = || redis(dev, &format!("hset {key}{}", pairs(count)));
         create();
         for (change, expires) in
@@ -138,22 +138,27 @@ fn a_hash_changes_as_a_whole(dev: &Dev) {
             kv(dev, &format!("ttl {key} {change}"));
             let expiries: Vec<_> =
                 records(dev, key).iter().map(|record| record["expire_at_ms"].as_u64()).collect();
-            // Only the fields of a small hash carry its expiry.
-            let of_fields = expiries[0].filter(|_| count <= 64);
             assert!(
-                expiries[0].is_some() == expires && expiries[1..] == vec![of_fields; count],
+                expiries[0].is_some() == expires && expiries[1..].iter().all(Option::is_none),
                 "{key} {change}"
             );
         }
 
+        assert_eq!(
+            kv(dev, "scan --prefix cart --keys-only").lines().count(),
+            1 + count,
+            "a line for each field"
+        );
         let stored = kv(dev, "scan --base64 --prefix Y2FydA==");
-        let field: Vec<&str> = stored.lines().nth(1).expect("a field").split('\t').collect();
-        for (command, more) in
-            [("del", &[][..]), ("put", &["MQ=="]), ("ttl", &["--set", "1s"]), ("incr", &[])]
-        {
-            let ran =
-                dev.run(&[&["kv", command, "--base64", field[0], "--sort-key", field[1]], more].concat());
-            assert!(ran.code == 6 && ran.stderr.contains("WRONG_KIND"), "{command}: {}", ran.stderr);
+        if let Some(page) = stored.lines().nth(1) {
+            let page: Vec<&str> = page.split('\t').collect();
+            for (command, more) in
+                [("del", &[][..]), ("put", &["MQ=="]), ("ttl", &["--set", "1s"]), ("incr", &[])]
+            {
+                let ran =
+                    dev.run(&[&["kv", command, "--base64", page[0], "--sort-key", page[1]], more].concat());
+                assert!(ran.code == 6 && ran.stderr.contains("WRONG_KIND"), "{command}: {}", ran.stderr);
+            }
         }
 
         for (command, left) in
@@ -161,7 +166,7 @@ fn a_hash_changes_as_a_whole(dev: &Dev) {
         {
             create();
             kv(dev, &command.replace("KEY", key).replace('N', &records(dev, key)[0]["version"].to_string()));
-            assert_eq!(records(dev, key).len(), left, "{key}: {command}");
+            assert_eq!(kv(dev, "scan --prefix cart --keys-only").lines().count(), left, "{key}: {command}");
             redis(dev, &format!("del {key}"));
         }
     }
@@ -243,6 +248,8 @@ fn an_import_replaces_whole_values(dev: &Dev, dir: &Path) {
             names.push(key);
         }
     }
+    // A hash that was written at once gets pages when it is changed.
+    redis(dev, "hset v:0 changed 1");
     redis(dev, "expire v:0 9000");
     redis(dev, "expire v:2 9000");
     let state = || reads.iter().map(|read| redis(dev, read)).collect::<Vec<_>>();
@@ -267,7 +274,7 @@ fn an_import_replaces_whole_values(dev: &Dev, dir: &Path) {
         forward.lines().filter(|line| line.contains(&format!("\"key\":\"{key}\""))).collect()
     };
     // Only the last part has a line that is not rejected.
-    for (part, code) in [(&of_key("v:0")[..600], 6), (&of_key("v:0")[1..2], 6), (&of_key("v:2")[..3], 10)] {
+    for (part, code) in [(&of_key("v:0")[..1], 6), (&of_key("v:2")[..3], 10)] {
         let ran = import(&part.join("\n"));
         assert!(ran.code == code && ran.says("Redis"), "{ran}");
     }

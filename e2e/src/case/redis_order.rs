@@ -19,9 +19,12 @@ pub struct Pipelines(MultiplexedConnection);
 impl Pipelines {
     /// Connects to a proxy that already serves the table.
     pub async fn connect(address: &str, table: &str) -> Result<Self> {
-        let config = AsyncConnectionConfig::new().set_connection_timeout(Some(PATIENCE)).set_response_timeout(Some(PATIENCE));
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(PATIENCE))
+            .set_response_timeout(Some(PATIENCE));
         let client = redis::Client::open(format!("redis://{address}")).map_err(failed)?;
-        let pipelines = Self(client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?);
+        let pipelines =
+            Self(client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?);
         let replies = pipelines.send(&[format!("SELECT {table}")]).await?;
         ensure!(replies == [Value::Okay], "SELECT {table} has replied {replies:?}");
         Ok(pipelines)

@@ -136,7 +136,7 @@ impl Memory {
         }
         let version = state.0 + 1;
         let mut changes = Vec::new();
-        let mut writes = Vec::new();
+        let (mut writes, mut fields_gone) = (Vec::new(), Vec::new());
         for m in mutations {
             let old = self.live(state.1.get(&m.key));
             let mut op = m.op.expect("an op");
@@ -159,14 +159,14 @@ impl Memory {
                     fields(&old).filter(|prefix| new.as_ref().and_then(fields).as_ref() != Some(prefix))
             {
                 let prefix = [&m.key[..], &prefix].concat();
-                writes.extend(
+                fields_gone.extend(
                     state.1.keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.clone(), None)),
                 );
             }
             writes.push((m.key, new));
         }
         state.0 = version;
-        for (key, new) in writes {
+        for (key, new) in writes.into_iter().chain(fields_gone) {
             if new.is_some() {
                 self.marks.lock().remove(&key);
             }

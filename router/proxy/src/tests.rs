@@ -477,7 +477,7 @@ async fn a_transaction_happens_as_a_whole_and_its_commands_see_one_another() {
             ("EXEC", "-ERR EXEC without MULTI"),
         ])
         .await;
-    assert_eq!(client.memory.len(), 3, "the old hash's field is gone");
+    assert_eq!(client.memory.len(), 2);
 }
 
 #[tokio::test]
@@ -644,7 +644,7 @@ async fn keys_are_renamed_and_copied_with_all_that_they_have() {
         ])
         .await;
     client.expect(&[("RENAME {a}2 far:2", "+OK"), ("HGET far:2 g", "$1 2"), ("TTL far:2", ":50")]).await;
-    assert_eq!(client.memory.len(), 6, "two hashes of two fields, and nothing of what was replaced");
+    assert_eq!(client.memory.len(), 2, "two hashes, and nothing of what was replaced");
 }
 
 #[tokio::test]

@@ -58,7 +58,8 @@ pub async fn assert_same_hashes(cluster: &Endpoints, table: &str, stored: &[Valu
         let prefix = [&key.sort[..], &header.prefix()].concat();
         let field = |record: &Value| {
             let Key { hash, sort } = key_of(record);
-            (hash == key.hash && sort.starts_with(&prefix)).then(|| (sort.slice(prefix.len()..), bytes(record, "value")))
+            (hash == key.hash && sort.starts_with(&prefix))
+                .then(|| (sort.slice(prefix.len()..), bytes(record, "value")))
         };
         let mut found = read_hash(&table, &key).await;
         // A large hash changes twice: it is marked, and then replaced.
@@ -67,13 +68,18 @@ pub async fn assert_same_hashes(cluster: &Endpoints, table: &str, stored: &[Valu
                 found = read_hash(&table, &key).await;
             }
         }
-        assert_eq!(must(found), (top["expire_at_ms"].as_u64().unwrap_or(0), stored.iter().filter_map(field).collect()), "{key:?}");
+        assert_eq!(
+            must(found),
+            (top["expire_at_ms"].as_u64().unwrap_or(0), stored.iter().filter_map(field).collect()),
+            "{key:?}"
+        );
     }
 }
 
 fn assert_converted_through_kills(release: &str, archive: &std::path::Path, kills: usize) {
     let fixture = unpack(archive);
-    let (data, stored) = (fixture.path().join("data"), records(&read(fixture.path().join("records/default.jsonl")), None));
+    let (data, stored) =
+        (fixture.path().join("data"), records(&read(fixture.path().join("records/default.jsonl")), None));
     let scan = |dev: &Dev| records(&dev.run(&["kv", "scan", "--json", "--allow-inconsistent"]).text(), None);
     let (mut dev, mut left) = (Dev::start(&data), old_hashes(&stored).len());
     assert!(left > 0, "{release} has no hash");
@@ -87,17 +93,21 @@ fn assert_converted_through_kills(release: &str, archive: &std::path::Path, kill
         dev = dev.kill_and_restart(&data);
     }
     until("the end of the conversions", || {
-        let status = dev.run(&["status"]);
-        status.code == 0 && !status.text().contains("yet to be converted")
+        // The status says nothing about conversions until the cluster has level 6.
+        let (found, status) = (scan(&dev), dev.run(&["status"]));
+        !found.is_empty()
+            && old_hashes(&found).is_empty()
+            && status.code == 0
+            && !status.text().contains("yet to be converted")
     });
-    let found = scan(&dev);
-    assert!(old_hashes(&found).is_empty() && found.iter().all(|record| record["kind"] != FIELD), "{release}");
+    assert!(scan(&dev).iter().all(|record| record["kind"] != FIELD), "{release}");
     super::assert_same_records(&Endpoints::of(&dev), release, fixture.path(), None);
 }
 
 #[test]
 fn the_hashes_of_the_latest_release_are_converted() {
-    let (release, archive) = fixtures().into_iter().find(|(release, _)| release == "51b3e8f5").expect("a fixture");
+    let (release, archive) =
+        fixtures().into_iter().find(|(release, _)| release == "51b3e8f5").expect("a fixture");
     assert_converted_through_kills(&release, &archive, 0);
 }
 

@@ -203,7 +203,7 @@ async fn a_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
     let script = "redis.call('KEYS','*');redis.call('HSET',KEYS[1],unpack(ARGV))";
     let create = async {
         let redis = world.connect().await;
-        let fields: String = (0..70).map(|n| format!(" {n} v")).collect();
+        let fields: String = (0..70).map(|n| format!(" {n} {n:0500}")).collect();
         for round in 0..3 {
             must(redis.query_patiently::<()>(&format!("EVAL {script} 1 new-{round}{fields}")).await);
             assert_eq!(must(redis.query::<usize>(&format!("HLEN new-{round}")).await), 70);

@@ -20,7 +20,8 @@ pub async fn run(world: &World) -> Result {
     let (object, address) = (manifest("Table", NAME, spec), site.redis_address());
     eventually("a new table", async || site.admin.apply(&object, false).await).await?;
     RedisClient::connect(&address, NAME).await?.fill("ready:", 20, 1).await?;
-    let (writer, reader) = (Pipelines::connect(&address, NAME).await?, Pipelines::connect(&address, NAME).await?);
+    let (writer, reader) =
+        (Pipelines::connect(&address, NAME).await?, Pipelines::connect(&address, NAME).await?);
     let rounds = async |range: std::ops::Range<usize>| -> Result<usize> {
         let mut reads = 0;
         for round in range {

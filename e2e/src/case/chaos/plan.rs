@@ -358,8 +358,7 @@ impl Plan {
 
     /// Returns true if a run ends with a step. Older releases fail these steps, so every site must have been upgraded.
     pub fn has_step(&self, step: &str) -> bool {
-        self.allows(step)
-            && (self.options.upgrade_from.is_none() || self.allows(&name(&Operation::Upgrade)))
+        self.allows(step) && (self.options.upgrade_from.is_none() || self.allows(&name(&Operation::Upgrade)))
     }
 
     pub fn allows(&self, name: &str) -> bool {
@@ -641,7 +640,8 @@ mod tests {
 
     #[test]
     fn thirty_seeds_make_every_choice() {
-        let mut seen = BTreeSet::from([REPLAY, OCCASIONAL, pipelines::NAME, large_commands::NAME].map(String::from));
+        let mut seen =
+            BTreeSet::from([REPLAY, OCCASIONAL, pipelines::NAME, large_commands::NAME].map(String::from));
         for seed in 0..30 {
             let upgrade_from = (seed == 0).then(Default::default);
             seen.extend(choices(&Plan::new(seed, Options { upgrade_from, ..Options::default() })));

@@ -10,7 +10,12 @@ const ROUNDS: usize = 900;
 
 pub async fn pipelines(stage: &Stage<'_>) -> Result<String> {
     let options = TableOptions::new().hashed().shards(8);
-    stage.client().await?.create_table(TABLE, options).await.map_err(HarnessError::client("creating a table"))?;
+    stage
+        .client()
+        .await?
+        .create_table(TABLE, options)
+        .await
+        .map_err(HarnessError::client("creating a table"))?;
     let mut connections = Vec::new();
     for proxy in &stage.proxies {
         RedisClient::connect(proxy, TABLE).await?.fill("ready:", 50, 1).await?;

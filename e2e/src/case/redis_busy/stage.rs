@@ -41,7 +41,9 @@ impl<'a> Stage<'a> {
 
     /// Connects a new client of the SDK.
     pub async fn client(&self) -> Result<Client> {
-        Client::connect(Options::new([self.cluster.endpoint()])).await.map_err(HarnessError::client("connecting"))
+        Client::connect(Options::new([self.cluster.endpoint()]))
+            .await
+            .map_err(HarnessError::client("connecting"))
     }
 
     /// Opens the table through separate clients of the SDK.

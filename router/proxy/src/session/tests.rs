@@ -250,12 +250,12 @@ async fn commands_run_without_replies_after_client_reply_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_may_select_only_its_own_table() {
+async fn a_transaction_may_select_a_table() {
     let mut client = Proxy::new().connect();
     client
         .expect(&[
             ("MULTI\r\nSELECT 0\r\nINCR a\r\nEXEC", "+OK +QUEUED +QUEUED *2 +OK :1"),
-            ("MULTI\r\nSELECT 2\r\nDISCARD", "+OK -ERR select is not possible inside MULTI +OK"),
+            ("MULTI\r\nSELECT 2\r\nINCR a\r\nEXEC\r\nINCR a", "+OK +QUEUED +QUEUED *2 +OK :1 :2"),
         ])
         .await;
 }

@@ -98,7 +98,7 @@ async fn lifetimes_are_told_by_the_stores_time_whatever_the_proxys_clock_says() 
 
 #[tokio::test]
 async fn a_field_is_found_while_its_hash_is_replaced() {
-    let mut client = Client::new(None);
+    let mut client = Client::at_level_5();
     for (line, want) in
         [("HGET h f", "$1 2"), ("HMGET h f f", "*2 $1 2 $1 2"), ("HEXISTS h f", ":1"), ("HSTRLEN h f", ":1")]
     {
@@ -119,7 +119,7 @@ async fn a_field_is_found_while_its_hash_is_replaced() {
 
 #[tokio::test]
 async fn what_is_written_together_is_read_together() {
-    let mut client = Client::new(None);
+    let mut client = Client::at_level_5();
     for part in 0..2 {
         client.ask_long(&format!("HSET h{}", named(700, |n| format!("f{:04} old", part * 700 + n)))).await;
     }
@@ -152,7 +152,7 @@ async fn what_one_request_finds_is_not_read_again() {
     client.ask("MSET {t}a old {t}b old").await;
     client.ask("HSET h f old g old").await;
     // Others write after each read, so what is left of them tells how often there was one.
-    for (line, reads) in [("MGET {t}a {t}b", 1), ("HMGET h f g", 2), ("HGETALL h", 2)] {
+    for (line, reads) in [("MGET {t}a {t}b", 1), ("HMGET h f g", 1), ("HGETALL h", 1)] {
         client.others_write((0..10).map(|_| Batch::new()));
         assert_eq!(client.ask(line).await.matches("old").count(), 2, "{line}");
         let left = std::mem::take(&mut *client.memory.others.lock()).len();
@@ -249,6 +249,7 @@ async fn an_old_hash_that_expires_leaves_no_fields() {
     client.pass_ms(60_000);
     assert_eq!(client.ask("HVALS large").await.matches('v').count(), 2400, "prolonged with all its fields");
     client.pass_ms(41_000);
+    crate::collection::collect(&*client.memory, None).await.expect("a table in memory");
     assert_eq!(client.memory.live_len(), 0);
 }
 

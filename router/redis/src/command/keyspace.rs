@@ -183,7 +183,7 @@ pub fn page_reply(next: u64, items: Vec<Reply>) -> Reply {
 /// snapshot, which only the primary site keeps. A transaction checks its keys itself.
 async fn begin_walk(cx: Context, pattern: Option<&Bytes>) -> Result<(Context, Walked), Failure> {
     let first = walk(&cx, None, pattern, SCAN_COUNT_MAX).await?;
-    if first.1.is_none() || cx.is_staged() {
+    if first.1.is_none() || cx.is_staged() || cx.is_at_snapshot() {
         return Ok((cx, first));
     }
     let at_primary = cx.at_primary_if(true);
@@ -220,12 +220,14 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// DBSIZE: the sum of the stores' counters at one moment. It walks the keys for a user who may read only some of them, and in a
 /// table without snapshots.
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
-    let counted = match Box::pin(cx.clone().at_primary_if(true).pinned(&[])).await {
-        Ok(pinned) => pinned.keys.count_names().await?,
-        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => None,
+    let cx = match Box::pin(cx.clone().at_primary_if(true).pinned(&[])).await {
+        Ok(pinned) => pinned,
+        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => cx,
         Err(failure) => return Err(failure),
     };
-    if let Some(count) = counted {
+    if cx.is_at_snapshot()
+        && let Some(count) = cx.keys.count_names().await?
+    {
         return Ok(Reply::Int(count as i64));
     }
     let (cx, (mut page, mut next)) = begin_walk(cx, None).await?;

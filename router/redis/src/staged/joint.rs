@@ -13,11 +13,11 @@ use undb_sdk::{Batch, Check, Commit, CommitOutcome, Table, WriteOutcome};
 /// One transaction's share in a commit. Dropping it without a write ends the commit for all.
 pub struct JointCommit(Arc<Mutex<Gathered>>);
 
-type Answer = oneshot::Sender<Result<WriteOutcome, Failure>>;
+type Part = (Table, Batch, Vec<Check>, oneshot::Sender<Result<WriteOutcome, Failure>>);
 
 struct Gathered {
     /// It is `None` once the commit has begun or was given up.
-    parts: Option<Vec<(Table, Batch, Vec<Check>, Answer)>>,
+    parts: Option<Vec<Part>>,
     expected: usize,
 }
 
@@ -53,7 +53,7 @@ impl JointCommit {
 }
 
 /// Answers the parts. Dropping the answer of a part tells it that it has lost.
-async fn commit_all(parts: Vec<(Table, Batch, Vec<Check>, Answer)>) {
+async fn commit_all(parts: Vec<Part>) {
     let (mut commit, mut answers, mut start) = (Commit::new().with_results(), Vec::new(), 0);
     for (table, batch, checks, answer) in parts {
         answers.push((start..start + batch.len(), answer));

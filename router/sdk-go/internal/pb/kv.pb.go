@@ -1797,18 +1797,23 @@ func (x *Record) GetValueLen() uint32 {
 }
 
 type ScanRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Range         *KeyRange              `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
-	Reverse       bool                   `protobuf:"varint,2,opt,name=reverse,proto3" json:"reverse,omitempty"`
-	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`                       // live records, at most 10,000; 0: 1,000
-	MaxBytes      uint32                 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"` // at most 8 MiB; 0: 1 MiB; at least one record is returned
-	KeysOnly      bool                   `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
-	Consistency   Consistency            `protobuf:"varint,6,opt,name=consistency,proto3,enum=undb.v1.Consistency" json:"consistency,omitempty"`
-	Sites         SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
-	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"`    // The response has a Check. It needs the consistency LINEARIZABLE.
-	Moment        uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                             // For the consistencies MARKED and PINNED.
-	CheckFilter   *KeyPrefixes           `protobuf:"bytes,10,opt,name=check_filter,json=checkFilter,proto3" json:"check_filter,omitempty"` // The `filter` of the Check. It does not affect the records.
-	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Range       *KeyRange              `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
+	Reverse     bool                   `protobuf:"varint,2,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	Limit       uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`                       // live records, at most 10,000; 0: 1,000
+	MaxBytes    uint32                 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"` // at most 8 MiB; 0: 1 MiB; at least one record is returned
+	KeysOnly    bool                   `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	Consistency Consistency            `protobuf:"varint,6,opt,name=consistency,proto3,enum=undb.v1.Consistency" json:"consistency,omitempty"`
+	Sites       SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
+	WantsCheck  bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"`    // The response has a Check. It needs the consistency LINEARIZABLE.
+	Moment      uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                             // For the consistencies MARKED and PINNED.
+	CheckFilter *KeyPrefixes           `protobuf:"bytes,10,opt,name=check_filter,json=checkFilter,proto3" json:"check_filter,omitempty"` // The `filter` of the Check. It does not affect the records.
+	StalenessMs uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
+	// The page has only the top records of Redis values whose names match this pattern of KEYS. The limits apply before the
+	// pattern does. A store of version 0.1.2 ignores it, and so does any store if it has more than 63 bytes.
+	NamePattern []byte `protobuf:"bytes,11,opt,name=name_pattern,json=namePattern,proto3,oneof" json:"name_pattern,omitempty"`
+	// Asks for `names` instead of records. It needs the consistency PINNED, and the range of the whole shard.
+	CountsNames   bool `protobuf:"varint,12,opt,name=counts_names,json=countsNames,proto3" json:"counts_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1920,6 +1925,20 @@ func (x *ScanRequest) GetStalenessMs() uint32 {
 	return 0
 }
 
+func (x *ScanRequest) GetNamePattern() []byte {
+	if x != nil {
+		return x.NamePattern
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetCountsNames() bool {
+	if x != nil {
+		return x.CountsNames
+	}
+	return false
+}
+
 // The encoded keys that have one of the prefixes after their first `offset` bytes.
 type KeyPrefixes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1977,8 +1996,10 @@ type ScanResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Records []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// Go on here (forward: inclusive start; reverse: exclusive end). Empty: the range is exhausted.
-	Next          []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
-	Check         *Check `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"` // It covers the keys that this page has passed.
+	Next  []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	Check *Check `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"` // It covers the keys that this page has passed.
+	// The number of the shard's Redis keys, if it was wanted. In a large shard it includes those that have just expired.
+	Names         *uint64 `protobuf:"varint,4,opt,name=names,proto3,oneof" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2032,6 +2053,13 @@ func (x *ScanResponse) GetCheck() *Check {
 		return x.Check
 	}
 	return nil
+}
+
+func (x *ScanResponse) GetNames() uint64 {
+	if x != nil && x.Names != nil {
+		return *x.Names
+	}
+	return 0
 }
 
 // Asks a shard's leader which positions its change stream has (changes.proto).
@@ -5811,7 +5839,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fexpire_at_ms\x18\x04 \x01(\x04R\n" +
 	"expireAtMs\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\rR\x04kind\x12\x1b\n" +
-	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\x96\x03\n" +
+	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xf2\x03\n" +
 	"\vScanRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x18\n" +
 	"\areverse\x18\x02 \x01(\bR\areverse\x12\x14\n" +
@@ -5825,14 +5853,19 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x06moment\x18\t \x01(\x06R\x06moment\x127\n" +
 	"\fcheck_filter\x18\n" +
 	" \x01(\v2\x14.undb.v1.KeyPrefixesR\vcheckFilter\x12!\n" +
-	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"A\n" +
+	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\x12&\n" +
+	"\fname_pattern\x18\v \x01(\fH\x00R\vnamePattern\x88\x01\x01\x12!\n" +
+	"\fcounts_names\x18\f \x01(\bR\vcountsNamesB\x0f\n" +
+	"\r_name_pattern\"A\n" +
 	"\vKeyPrefixes\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\rR\x06offset\x12\x1a\n" +
-	"\bprefixes\x18\x02 \x03(\fR\bprefixes\"s\n" +
+	"\bprefixes\x18\x02 \x03(\fR\bprefixes\"\x98\x01\n" +
 	"\fScanResponse\x12)\n" +
 	"\arecords\x18\x01 \x03(\v2\x0f.undb.v1.RecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12$\n" +
-	"\x05check\x18\x03 \x01(\v2\x0e.undb.v1.CheckR\x05check\"\xcf\x02\n" +
+	"\x05check\x18\x03 \x01(\v2\x0e.undb.v1.CheckR\x05check\x12\x19\n" +
+	"\x05names\x18\x04 \x01(\x04H\x00R\x05names\x88\x01\x01B\b\n" +
+	"\x06_names\"\xcf\x02\n" +
 	"\x13ChangeBoundsRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x1d\n" +
 	"\n" +
@@ -6433,6 +6466,8 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_Snapshot)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[10].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[12].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[14].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[16].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[23].OneofWrappers = []any{}

@@ -1504,6 +1504,23 @@ func (m *ScanRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xd0
 	}
+	if m.CountsNames {
+		i--
+		if m.CountsNames {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x60
+	}
+	if m.NamePattern != nil {
+		i -= len(m.NamePattern)
+		copy(dAtA[i:], m.NamePattern)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.NamePattern)))
+		i--
+		dAtA[i] = 0x5a
+	}
 	if m.CheckFilter != nil {
 		size, err := m.CheckFilter.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -1659,6 +1676,11 @@ func (m *ScanResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Names != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.Names))
+		i--
+		dAtA[i] = 0x20
 	}
 	if m.Check != nil {
 		size, err := m.Check.MarshalToSizedBufferVT(dAtA[:i])
@@ -5899,6 +5921,13 @@ func (m *ScanRequest) SizeVT() (n int) {
 		l = m.CheckFilter.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.NamePattern != nil {
+		l = len(m.NamePattern)
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.CountsNames {
+		n += 2
+	}
 	if m.StalenessMs != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.StalenessMs))
 	}
@@ -5944,6 +5973,9 @@ func (m *ScanResponse) SizeVT() (n int) {
 	if m.Check != nil {
 		l = m.Check.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Names != nil {
+		n += 1 + protohelpers.SizeOfVarint(uint64(*m.Names))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -10571,6 +10603,60 @@ func (m *ScanRequest) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 11:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field NamePattern", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.NamePattern = append(m.NamePattern[:0], dAtA[iNdEx:postIndex]...)
+			if m.NamePattern == nil {
+				m.NamePattern = []byte{}
+			}
+			iNdEx = postIndex
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field CountsNames", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.CountsNames = bool(v != 0)
 		case 90:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field StalenessMs", wireType)
@@ -10847,6 +10933,26 @@ func (m *ScanResponse) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Names", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Names = &v
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

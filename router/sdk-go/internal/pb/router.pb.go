@@ -194,22 +194,24 @@ func (x *RouteShard) GetTerm() uint64 {
 }
 
 type TableRoute struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Partitioning  Partitioning           `protobuf:"varint,3,opt,name=partitioning,proto3,enum=undb.v1.Partitioning" json:"partitioning,omitempty"`
-	Version       *RouteVersion          `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	Shards        []*RouteShard          `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // in key order, no holes
-	Stores        []*RouteStore          `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
-	Digest        uint64                 `protobuf:"varint,7,opt,name=digest,proto3" json:"digest,omitempty"`
-	Stale         bool                   `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`                                       // served from the last good copy while the sources are away
-	HashTags      bool                   `protobuf:"varint,9,opt,name=hash_tags,json=hashTags,proto3" json:"hash_tags,omitempty"`                 // as in TableRecord
-	IsTracked     bool                   `protobuf:"varint,10,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`             // The table records its changes, or its shards are about to.
-	Link          *LinkRole              `protobuf:"bytes,11,opt,name=link,proto3" json:"link,omitempty"`                                         // Without the fence. Unset: the table is not linked.
-	HasSplitHold  bool                   `protobuf:"varint,12,opt,name=has_split_hold,json=hasSplitHold,proto3" json:"has_split_hold,omitempty"`  // A hold is recorded and has taken effect, so clients need not call Splits.Hold.
-	SplitsBlocked bool                   `protobuf:"varint,13,opt,name=splits_blocked,json=splitsBlocked,proto3" json:"splits_blocked,omitempty"` // The table does not split automatically, because of a hold or its spec.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	TableId        uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Partitioning   Partitioning           `protobuf:"varint,3,opt,name=partitioning,proto3,enum=undb.v1.Partitioning" json:"partitioning,omitempty"`
+	Version        *RouteVersion          `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	Shards         []*RouteShard          `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // in key order, no holes
+	Stores         []*RouteStore          `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
+	Digest         uint64                 `protobuf:"varint,7,opt,name=digest,proto3" json:"digest,omitempty"`
+	Stale          bool                   `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`                                       // served from the last good copy while the sources are away
+	HashTags       bool                   `protobuf:"varint,9,opt,name=hash_tags,json=hashTags,proto3" json:"hash_tags,omitempty"`                 // as in TableRecord
+	IsTracked      bool                   `protobuf:"varint,10,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`             // The table records its changes, or its shards are about to.
+	Link           *LinkRole              `protobuf:"bytes,11,opt,name=link,proto3" json:"link,omitempty"`                                         // Without the fence. Unset: the table is not linked.
+	HasSplitHold   bool                   `protobuf:"varint,12,opt,name=has_split_hold,json=hasSplitHold,proto3" json:"has_split_hold,omitempty"`  // A hold is recorded and has taken effect, so clients need not call Splits.Hold.
+	SplitsBlocked  bool                   `protobuf:"varint,13,opt,name=splits_blocked,json=splitsBlocked,proto3" json:"splits_blocked,omitempty"` // The table does not split automatically, because of a hold or its spec.
+	FormatLevel    uint32                 `protobuf:"varint,14,opt,name=format_level,json=formatLevel,proto3" json:"format_level,omitempty"`       // These two are `level` and `converted_level` of the table's TableFormat.
+	ConvertedLevel uint32                 `protobuf:"varint,15,opt,name=converted_level,json=convertedLevel,proto3" json:"converted_level,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TableRoute) Reset() {
@@ -331,6 +333,20 @@ func (x *TableRoute) GetSplitsBlocked() bool {
 		return x.SplitsBlocked
 	}
 	return false
+}
+
+func (x *TableRoute) GetFormatLevel() uint32 {
+	if x != nil {
+		return x.FormatLevel
+	}
+	return 0
+}
+
+func (x *TableRoute) GetConvertedLevel() uint32 {
+	if x != nil {
+		return x.ConvertedLevel
+	}
+	return 0
 }
 
 // A user comes in with its ticket for the table.
@@ -1099,7 +1115,7 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	"RouteShard\x12$\n" +
 	"\x05shard\x18\x01 \x01(\v2\x0e.undb.v1.ShardR\x05shard\x12*\n" +
 	"\x11leader_replica_id\x18\x02 \x01(\x04R\x0fleaderReplicaId\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\"\xdf\x03\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\"\xab\x04\n" +
 	"\n" +
 	"TableRoute\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
@@ -1116,7 +1132,9 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	" \x01(\bR\tisTracked\x12%\n" +
 	"\x04link\x18\v \x01(\v2\x11.undb.v1.LinkRoleR\x04link\x12$\n" +
 	"\x0ehas_split_hold\x18\f \x01(\bR\fhasSplitHold\x12%\n" +
-	"\x0esplits_blocked\x18\r \x01(\bR\rsplitsBlocked\"\xe5\x01\n" +
+	"\x0esplits_blocked\x18\r \x01(\bR\rsplitsBlocked\x12!\n" +
+	"\fformat_level\x18\x0e \x01(\rR\vformatLevel\x12'\n" +
+	"\x0fconverted_level\x18\x0f \x01(\rR\x0econvertedLevel\"\xe5\x01\n" +
 	"\x0eResolveRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +

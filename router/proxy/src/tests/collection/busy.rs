@@ -184,7 +184,7 @@ async fn a_transaction_that_keeps_losing_does_not_stall_unrelated_transactions()
 
 #[tokio::test]
 async fn fields_that_share_a_commit_with_their_hash_expire_exactly_when_it_does() {
-    let mut client = Client::new(None);
+    let mut client = Client::at_level_5();
     client.memory.default_ttl_ms.store(10_000, Relaxed);
     for line in
         ["MULTI", "HSET {t}a f v", "HSET {t}a g v", "HSET {t}b f v", "EXPIRE {t}b 20", "HSET {t}b g v"]

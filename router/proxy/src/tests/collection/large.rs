@@ -85,7 +85,7 @@ async fn a_large_command_of_any_type_that_stops_at_any_write_leaves_a_whole_valu
 
 #[tokio::test(start_paused = true)]
 async fn a_read_of_a_large_hash_never_mixes_two_states() {
-    let client = Client::new(None);
+    let client = Client::at_level_5();
     call(context(&client), &format!("HSET k{}", words(1001, |n| format!("f{n:04} 0"))))
         .await
         .expect("a write");

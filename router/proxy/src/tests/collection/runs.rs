@@ -83,16 +83,15 @@ async fn a_sorted_set_with_runs_has_the_ranks_of_its_model() {
             );
             if step % 7 == 0 {
                 call(cx.clone(), &format!("ZREMRANGEBYRANK k {start} {}", start + 8)).await.expect("a write");
-                expected.iter().for_each(|entry| drop((order.remove(entry), scores.remove(&entry.1))));
+                for entry in &expected {
+                    order.remove(entry);
+                    scores.remove(&entry.1);
+                }
             }
             steps_with_runs += usize::from(has_runs(&client).await);
         }
         assert!(steps_with_runs > steps / 3, "{steps_with_runs}");
-        let removed = call(cx, "ZREMRANGEBYRANK k 0 -1").await;
-        assert_eq!(
-            (removed, client.memory.len()),
-            (Ok(Reply::Int(order.len() as i64)), 1),
-            "only the registry's entry"
-        );
+        assert_eq!(call(cx, "ZREMRANGEBYRANK k 1 -1").await, Ok(Reply::Int(order.len() as i64 - 1)));
+        assert_eq!(client.memory.len(), 2, "only the top record and the registry's entry");
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 /// The latest expiry that Redis accepts for a field.
 const TIME_MAX_MS: i64 = (1 << 46) - 1;
+const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
 const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 
@@ -32,8 +33,8 @@ fn scale(cx: &Context, command: &[u8]) -> (i64, i64) {
     (if name.starts_with(b"hp") { 1 } else { 1000 }, if is_absolute { 0 } else { cx.now_ms() as i64 })
 }
 
-/// Parses `FIELDS numfields field [field ...]`.
-fn field_names(words: &[Bytes]) -> Result<&[Bytes], Failure> {
+/// Parses `FIELDS numfields field [field ...]`. `bad_count` is the error for a number that is not positive.
+fn field_names<'a>(words: &'a [Bytes], bad_count: &'static str) -> Result<&'a [Bytes], Failure> {
     let Some((count, names)) =
         words.split_first().filter(|(word, _)| is(word, "FIELDS")).and_then(|(_, rest)| rest.split_first())
     else {
@@ -42,7 +43,7 @@ fn field_names(words: &[Bytes]) -> Result<&[Bytes], Failure> {
     match parse_integer(count) {
         Some(count) if count == names.len() as i64 && count > 0 => Ok(names),
         Some(1..) => Err(Failure::new("ERR The `numfields` parameter must match the number of arguments")),
-        _ => Err(Failure::new("ERR Parameter `numFields` should be greater than 0")),
+        _ => Err(Failure::new(bad_count)),
     }
 }
 
@@ -90,7 +91,10 @@ async fn hexpire(cx: Context, args: Vec<Bytes>) -> Outcome {
     let name = String::from_utf8_lossy(&args[0]).to_lowercase();
     let at_ms = at_ms.ok_or(Failure::new(format!("ERR invalid expire time in '{name}' command")))? as u64;
     let condition = ["NX", "XX", "GT", "LT"].into_iter().find(|condition| is(&args[3], condition));
-    let names = field_names(&args[3 + usize::from(condition.is_some())..])?;
+    let names = field_names(
+        &args[3 + usize::from(condition.is_some())..],
+        "ERR Parameter `numFields` should be greater than 0",
+    )?;
     let has_passed = at_ms <= cx.now_ms();
     let decide = |old: u64| match condition {
         Some("NX") if old != 0 => Decision::Keep(0),
@@ -106,7 +110,7 @@ async fn hexpire(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// HPERSIST key FIELDS numfields field [field ...]
 async fn hpersist(cx: Context, args: Vec<Bytes>) -> Outcome {
     let hash = Hash::open_or_new(&cx, &args[1]).await?;
-    change(hash, field_names(&args[2..])?, |old| {
+    change(hash, field_names(&args[2..], BAD_COUNT)?, |old| {
         if old == 0 { Decision::Keep(NO_EXPIRY) } else { Decision::Expire(0) }
     })
     .await
@@ -114,7 +118,7 @@ async fn hpersist(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// HTTL, HPTTL, HEXPIRETIME or HPEXPIRETIME key FIELDS numfields field [field ...]
 async fn httl(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let fields = get_all(&cx, &args[1], field_names(&args[2..])?, false).await?;
+    let fields = get_all(&cx, &args[1], field_names(&args[2..], BAD_COUNT)?, false).await?;
     let (unit, base) = scale(&cx, &args[0]);
     let time = |expire_at_ms: u64| {
         if expire_at_ms == 0 { NO_EXPIRY } else { (expire_at_ms as i64 - base + unit - 1) / unit }

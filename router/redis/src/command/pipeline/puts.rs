@@ -25,8 +25,13 @@ pub(super) fn is_plain(command: &Command, args: &[Bytes], now_ms: u64) -> bool {
 fn add_puts(call: &Call, now_ms: u64, puts: &mut Vec<Mutation>) {
     let Call::Command(command, args) = call else { return };
     match command.name {
-        "mset" => puts
-            .extend(args[1..].chunks_exact(2).map(|pair| put_text(&pair[0], pair[1].clone(), Expiry::Never))),
+        "mset" => puts.extend(
+            args[1..]
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .map(|pair| put_text(&pair[0], pair[1].clone(), Expiry::Never)),
+        ),
         name => puts.extend(plain_put(name, args, now_ms)),
     }
 }
