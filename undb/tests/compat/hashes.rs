@@ -112,7 +112,7 @@ fn the_hashes_of_the_latest_release_are_converted() {
 }
 
 #[test]
-#[ignore = "each kill delays the sweep by half a minute"]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn the_hashes_of_each_release_are_converted_although_the_cluster_is_killed() {
     for (release, archive) in fixtures().into_iter().filter(|(release, _)| release != "level-6") {
         assert_converted_through_kills(&release, &archive, 2);
