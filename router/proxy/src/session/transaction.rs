@@ -22,6 +22,10 @@ impl Session {
         let chosen =
             (command.name == "select").then(|| self.shared.tables.choose(&String::from_utf8_lossy(&args[1])));
         if let (Some(multi), "client" | "select") = (&mut self.multi, command.name) {
+            // CLIENT REPLY is unknown here too, because it would take the reply of EXEC apart.
+            if let Err(failure) = subcommand(&args) {
+                return multi.refuse(Reply::Error(failure.0));
+            }
             return match chosen.transpose() {
                 Ok(table) => multi.queue_for_session(args, table),
                 // As in Redis, it fails when it runs, and the other commands stay with their table.
@@ -132,8 +136,8 @@ impl Session {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "ERR keys of the table {watched:?} are watched, but {selected:?} is selected: a \
-             transaction must use one table; UNWATCH first, or SELECT the watched table"
+            "ERR keys of the table {watched:?} are watched, but {selected:?} is selected: WATCH and EXEC \
+             need the same table; UNWATCH first, or SELECT the watched table"
         )))
     }
 

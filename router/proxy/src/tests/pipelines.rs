@@ -143,6 +143,9 @@ async fn an_unavailable_shard_fails_only_its_own_commands() {
 async fn client_and_select_inside_multi_take_effect_with_exec() {
     let mut client = Client::new(None);
     let queued = |line| (line, "+QUEUED");
+    client.expect(&[("MULTI", "+OK"), queued("SET k lost")]).await;
+    assert!(client.ask("CLIENT SETNAME").await.starts_with("-ERR wrong number"));
+    assert!(client.ask("EXEC").await.starts_with("-EXECABORT"));
     client
         .expect(&[("MULTI", "+OK"), queued("CLIENT SETNAME lost"), queued("SELECT 2"), ("DISCARD", "+OK")])
         .await;

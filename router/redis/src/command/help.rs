@@ -82,7 +82,7 @@ const GROUPS: &[Group] = &[
                 "restore",
                 "key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds|FREQ frequency]",
                 "IDLETIME and FREQ have no effect. The decoded value can take at most 128 MiB. Module values \
-                 and TTLs of hash fields are rejected.",
+                 are rejected.",
             ),
             (
                 "restore-asking",

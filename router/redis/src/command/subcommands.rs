@@ -1,4 +1,4 @@
-//! The subcommands of commands on a table. Redis checks them before it queues a command, so a wrong one aborts a transaction.
+//! The subcommands of the commands that MULTI queues. Redis checks them before it queues a command, so a wrong one aborts a transaction.
 
 use super::args::{is, shown};
 use crate::Failure;
@@ -10,7 +10,23 @@ type Subcommand = (&'static str, usize, usize);
 
 const ANY: usize = usize::MAX;
 const HELP: Subcommand = ("help", 2, 2);
-const SUBCOMMANDS: [(&str, &[Subcommand]); 6] = [
+const SUBCOMMANDS: [(&str, &[Subcommand]); 7] = [
+    (
+        "client",
+        &[
+            ("getname", 2, 2),
+            ("id", 2, 2),
+            ("info", 2, 2),
+            ("kill", 3, ANY),
+            ("list", 2, ANY),
+            ("no-evict", 3, 3),
+            ("no-touch", 3, 3),
+            ("setinfo", 4, 4),
+            ("setname", 3, 3),
+            ("unblock", 3, 4),
+            HELP,
+        ],
+    ),
     (
         "memory",
         &[
