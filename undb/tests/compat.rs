@@ -217,9 +217,11 @@ fn the_backup_of_each_release_restores_every_record() {
             let location = followed.join("backup");
             restore(&[&location.to_string_lossy(), "--at", read("time.txt").trim(), "--table", "followed"]);
             let found = dev.good(&["kv", "scan", "--json", "--table", "followed"]);
+            let expected = records(&read("records.jsonl"), Some("version"));
+            hashes::assert_same_hashes(&Endpoints::of(&dev), "followed", &expected);
             assert_eq!(
-                records(&found, Some("version")),
-                records(&read("records.jsonl"), Some("version")),
+                hashes::without_old_hashes(&expected, records(&found, Some("version"))),
+                hashes::without_old_hashes(&expected, expected.clone()),
                 "{release}"
             );
         }

@@ -48,7 +48,8 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
     until("a refused put", || dev.run(&["kv", "put", "more", "v"]).stderr.contains("reached its quota"));
     assert!(dev.good(&["describe", "table", "default"]).contains("state: Full"));
     assert!(dev.run(&["status"]).text().contains("table default: it has reached its quota"));
-    assert!(http("PUT /v1/tables/default/kv/more").starts_with("HTTP/1.1 507"));
+    // Each replica learns separately that the table is full, and a new cluster still moves leaders.
+    until("a refused HTTP put", || http("PUT /v1/tables/default/kv/more").starts_with("HTTP/1.1 507"));
     dev.good(&["kv", "del", "small"]);
     assert!(http("DELETE /v1/tables/default/kv/by-http").starts_with("HTTP/1.1 204"));
     let drain =

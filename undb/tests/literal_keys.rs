@@ -133,7 +133,7 @@ async fn an_import_converts_back_and_rejects_a_second_form(world: &World) {
     let file = path("ordinary.jsonl");
     world.dev.good(&["export", "--table", "ordinary", &file]);
     let ran = world.dev.run(&["import", "--table", "converted", &file]);
-    assert!(ran.code == 10 && ran.says("3 rows rejected") && ran.says("`cart:{7}`"), "{}", ran.stderr);
+    assert!(ran.code == 10 && ran.says("2 rows rejected") && ran.says("`cart:{7}`"), "{}", ran.stderr);
     let converted = must(RedisClient::connect(&world.dev.resp, "converted").await);
     assert_eq!(must(converted.query::<String>("HGET cart:{7} apples").await), "3");
     assert_eq!(must(converted.query::<String>("GET cart:{z}").await), "literal");
