@@ -484,7 +484,7 @@ mod tests {
         };
         for (version, expiry) in [(1, Expiry::Never), (2, Expiry::Forever)] {
             let (mut expiring_fields, mut field) = (None, row(b"\x01generatif", b"v", redis_kind::FIELD));
-            let header = [&[version][..], b"generati", &[0; 9]].concat();
+            let header = [&[version][..], b"generati", &vec![0; 7 + usize::from(version)]].concat();
             spare_field(&mut row(b"", &header, redis_kind::HASH), &mut expiring_fields);
             spare_field(&mut field, &mut expiring_fields);
             assert_eq!(field.options.expiry, expiry);

@@ -275,7 +275,8 @@ fn with_single_gets(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
                 let epoch = Some(v1::Epoch { version: get.epoch_version, conf: 1 });
                 let header =
                     request.header.clone().map(|h| v1::Header { shard_id: get.shard_id, epoch, ..h });
-                let op = v1::GetRequest { keys: vec![get.key.clone()], ..Default::default() };
+                let (keys, consistency) = (vec![get.key.clone()], options.consistency);
+                let op = v1::GetRequest { keys, consistency, ..Default::default() };
                 v1::KvRequest { id: get.id, header, op: Some(kv_request::Op::Get(op)) }
             };
             options.batch.iter().map(single).collect()
@@ -328,6 +329,11 @@ impl World {
         if known.is_none_or(|s| s.epoch != header.epoch) {
             let shards = self.shards.clone();
             return refuse(v1::Error { shards, ..wire_error(ErrorCode::EpochNotMatch, "") });
+        }
+        if self.transactions.is_unsure
+            && matches!(&request.op, Some(kv_request::Op::Get(get)) if get.consistency() == v1::Consistency::Marked)
+        {
+            return refuse(wire_error(ErrorCode::SnapshotExpired, ""));
         }
         let fault = self.faults.pop_front();
         match fault {
