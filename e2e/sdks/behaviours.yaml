@@ -538,6 +538,7 @@
     - {op: scan, keys_only: true, expect: {records: [{key: [paged, ""]}]}}
     - {op: next, name: paged, count: 1, expect: {events: [{type: put, key: [paged, ""], length: 0}]}}
     - {op: write, mutations: [{op: put, key: paged, value: short, return_previous: true}], expect: {error: WRONG_KIND}}
+    - {op: delete_range, span: {within: [paged, "\x03"]}, expect: {error: WRONG_KIND}}
     - {redis: GETRANGE paged 40000 -1, expect: {reply: end}}
 
 - name: a Redis collection has a name and a type but no value, and is changed only as a whole
@@ -556,7 +557,6 @@
     - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}], expect: {reads: [*collections]}}
     - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}, {op: get_many, keys: [h]}], expect: {error: WRONG_KIND}}
     - {op: read_snapshot, keys: [h-list], expect: {error: WRONG_KIND}}
-    - {op: delete_range, span: {within: [h, "\x01"]}, expect: {error: WRONG_KIND}}
     - {redis: HGET h a, expect: {reply: one}}
     - {op: write, mutations: [{op: put, key: h, value: plain, return_previous: true}], expect: {results: [{previous: {length: 0}}]}}
     - {op: get, key: h, expect: {record: {value: plain}}}
