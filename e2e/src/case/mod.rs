@@ -123,7 +123,7 @@ pub enum Case {
     LinkRecovery,
     /// Links, switches over and fails over 1,000 tables (17 times --seconds if that is below 60) with --all. Checks that a table that is still copying blocks no other
     LinkTables,
-    /// Upgrades the two sites of links from the latest release at different times, in both orders. Checks replication, switchovers, failovers and repairs at each stage
+    /// Upgrades the two sites of links from the latest release at different times, in both orders. Checks replication, switchovers, failovers and repairs at each stage, and a failover during a conversion
     LinkUpgrade,
     /// The conformance suite of the Rust, Go, Python and Java clients: a list of behaviours, then a shared workload while leaders and proxies are killed, shards split, the table moves and sites switch over (only the behaviours if --seconds is below 5). Needs Go, Python, Java and Maven
     Sdks,

@@ -30,7 +30,8 @@ impl Pipelines {
         Ok(pipelines)
     }
 
-    async fn send(&self, lines: &[String]) -> Result<Vec<Value>> {
+    /// Sends the commands in one write, and returns their replies.
+    pub async fn send(&self, lines: &[String]) -> Result<Vec<Value>> {
         let mut pipeline = redis::pipe();
         for line in lines {
             pipeline.add_command(redis::Cmd::new()).arg(line.split(' ').collect::<Vec<_>>());
@@ -43,7 +44,8 @@ fn failed(error: redis::RedisError) -> HarnessError {
     HarnessError::Other(format!("a pipeline has failed: {error}"))
 }
 
-fn is_error(reply: &Value) -> bool {
+/// Returns true if a command has failed.
+pub fn is_error(reply: &Value) -> bool {
     matches!(reply, Value::ServerError(_))
 }
 

@@ -1,5 +1,6 @@
 //! Cases with two linked clusters on the loopback interface. East is the first primary.
 
+mod conversion;
 pub mod recovery;
 pub mod tables;
 pub mod upgrade;

@@ -1,5 +1,6 @@
 //! Links that the last release created keep working while their sites are upgraded at different times.
 
+use super::conversion::OldHashes;
 use super::{EAST, SitePair, WEST, kill_site};
 use crate::case::upgrade::before;
 use crate::case::{Failure, Run, say};
@@ -25,7 +26,7 @@ pub async fn run(_: Run) -> Result<String, Failure> {
         pair.end(CASE, result)?;
     }
     Ok(format!(
-        "four links were upgraded to level {} in both orders, and the sites stayed equal",
+        "five links were upgraded to level {} in both orders, and the sites stayed equal",
         undb_types::LEVEL
     ))
 }
@@ -39,6 +40,7 @@ async fn upgrade_in_order(pair: &mut SitePair, [first, second]: [usize; 2]) -> R
     }
     west.pause(PAUSED).await?;
     write(east, PAUSED).await?;
+    let old_hashes = OldHashes::write(&pair.sites).await?;
 
     // The other site's proxy goes first, because it must read the formats of the new level.
     let proxy = pair.clusters[second].process("proxy")?;
@@ -51,7 +53,11 @@ async fn upgrade_in_order(pair: &mut SitePair, [first, second]: [usize; 2]) -> R
     let lost = lose_a_write(pair, MIXED).await?;
     ensure!(lost.contains("lost"), "between different versions, the repair marked only {lost:?}");
 
+    OldHashes::expect_unconverted(&pair.sites[EAST]).await?;
+
     upgrade(pair, second).await?;
+    say(CASE, "failing over during a conversion");
+    old_hashes.fail_over(pair).await?;
     exercise(&pair.sites).await?;
     let [east, west] = &pair.sites;
     west.good(&format!("link resume {PAUSED}")).await?;

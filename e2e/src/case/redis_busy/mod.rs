@@ -49,6 +49,7 @@ enum Check {
     LargeHset,
     HotKeys,
     KilledExpire,
+    UnavailableShard,
 }
 
 impl Check {
@@ -73,6 +74,7 @@ impl Check {
             Check::LargeHset => fairness::large_hset(stage).boxed_local(),
             Check::HotKeys => fairness::hot_keys(stage).boxed_local(),
             Check::KilledExpire => fairness::killed_expire(stage).boxed_local(),
+            Check::UnavailableShard => order::unavailable_shard(stage).boxed_local(),
         };
         check.await
     }

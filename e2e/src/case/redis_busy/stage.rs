@@ -60,6 +60,13 @@ impl<'a> Stage<'a> {
         self.cluster.process(SECOND_PROXY)
     }
 
+    pub fn kill_a_store(&mut self) {
+        let mut processes = self.cluster.processes().iter_mut();
+        if let Some(store) = processes.find(|process| process.name.starts_with("store")) {
+            store.kill();
+        }
+    }
+
     /// Fails if a process has exited without being killed.
     pub async fn restart_killed_processes(&mut self) -> Result<()> {
         self.cluster.processes().iter_mut().try_for_each(Process::check_running)?;
