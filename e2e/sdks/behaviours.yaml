@@ -527,6 +527,7 @@
 - name: a paged Redis string is returned whole or refused, and its pages are hidden
   table: ordered
   steps:
+    - {op: write, mutations: [{op: put, key: paged, value: x, repeat: 40000}]}
     - {op: watch, name: paged, span: {prefix: paged}}
     - {redis: SETRANGE paged 40000 end}
     - {only: &direct [Rust, Go], op: get, key: paged, expect: {error: WRONG_KIND}}

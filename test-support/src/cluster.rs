@@ -230,10 +230,12 @@ impl Cluster {
         role.process(&self.program, dir)
     }
 
-    /// Starts another proxy, in a cluster without tokens and TLS, and returns its Redis address.
+    /// Starts another proxy that serves all tables, in a cluster without tokens and TLS, and returns its Redis address.
     pub async fn add_proxy(&mut self, name: &str) -> Result<String> {
         let to = Addresses { access: self.addresses.access.clone(), ..Addresses::pick(0)? };
-        self.add(&Role { name: name.into(), ..roles::proxy(&to)? }).await.map(|()| to.resp)
+        let mut role = Role { name: name.into(), ..roles::proxy(&to)? };
+        role.config += "tables = [\"default\", \"*\"]\n";
+        self.add(&role).await.map(|()| to.resp)
     }
 
     /// Starts a proxy that serves all tables, and returns the address of its gateway.

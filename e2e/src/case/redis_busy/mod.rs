@@ -82,7 +82,12 @@ impl Check {
 
 /// Runs the case. It takes as long as its checks do, whatever the duration.
 pub async fn run(options: &Options) -> Result<String, Failure> {
-    let mut cluster = Cluster::start(SHAPE).await?;
+    let mut cluster = Cluster::start_changed(SHAPE, |role| {
+        if role.name == "proxy" {
+            role.config += "tables = [\"default\", \"*\"]\n";
+        }
+    })
+    .await?;
     let found = run_checks(&mut cluster, options).await;
     cluster.end(CASE, found)
 }
