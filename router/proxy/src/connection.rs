@@ -194,8 +194,8 @@ impl<S: Stream> Connection<S> {
                 };
             }
             let may_read = self.may_read();
-            if may_read && self.input.capacity() - self.input.len() < READ_BYTES_MIN {
-                self.input.reserve(READ_BYTES);
+            if may_read {
+                self.make_room_to_read();
             }
             let must_write = !self.output.is_empty() || !self.is_flushed;
             let held_back = self.pace.filter(|_| !may_read).map(|_| Instant::now());
@@ -397,8 +397,35 @@ impl<S: Stream> Connection<S> {
             self.take(args);
         }
         self.take_turn();
-        if !(self.has_more && self.may_take() && self.backlog.len() < STEP_LEN_MAX) {
+        while !self.has_more && self.may_step_grow() && self.read_rest_of_pipeline() {
+            self.take_turn();
+        }
+        if !(self.has_more && self.may_step_grow()) {
             self.start_step();
+        }
+    }
+
+    fn may_step_grow(&self) -> bool {
+        self.may_take() && self.backlog.len() < STEP_LEN_MAX
+    }
+
+    /// Reads what has already arrived, so that the end of a read does not divide a pipeline into two steps. Returns false if it
+    /// would have to wait.
+    fn read_rest_of_pipeline(&mut self) -> bool {
+        let is_pipeline = self.running.is_none() && self.backlog.len() > 1;
+        if !is_pipeline || self.input.len() >= READ_BYTES || !self.may_read() {
+            return false;
+        }
+        self.make_room_to_read();
+        let reading = read_some(&mut self.reader, &mut self.input, None, &self.shared.room);
+        let Some(Some(read)) = reading.now_or_never() else { return false };
+        self.read(read);
+        true
+    }
+
+    fn make_room_to_read(&mut self) {
+        if self.input.capacity() - self.input.len() < READ_BYTES_MIN {
+            self.input.reserve(READ_BYTES);
         }
     }
 

@@ -94,6 +94,14 @@ async fn plain_writes_of_a_pipeline_travel_together() {
 }
 
 #[tokio::test]
+async fn a_pipeline_that_needs_several_reads_is_one_write() {
+    let input: String = (0..100).map(|n| set(&format!("k{n}"), &"x".repeat(READ_BYTES / 20))).collect();
+    let (connection, client) = sent(&input);
+    connection.run(Shutdown::new(Duration::from_secs(1))).await.expect_err("nobody reads");
+    assert_eq!((client.memory.len(), client.memory.writes()), (100, 1));
+}
+
+#[tokio::test]
 async fn a_command_that_changes_the_session_waits_for_those_before_it() {
     let mut client = connect(None);
     let pipeline =
