@@ -179,22 +179,34 @@ pub fn page_reply(next: u64, items: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::text(&next.to_string()), Reply::Array(items)])
 }
 
-/// Reads the first page of a walk over all keys, and returns it with the context for the others. A walk of several pages reads a
-/// snapshot, which only the primary site keeps. A transaction checks its keys itself.
+/// Returns a context that reads a snapshot, or the same one if the table has none at this site or a transaction checks its own reads.
+async fn at_snapshot_if_possible(cx: Context) -> Result<Context, Failure> {
+    if cx.is_staged() || cx.is_at_snapshot() {
+        return Ok(cx);
+    }
+    match Box::pin(cx.clone().at_primary_if(true).pinned(&[])).await {
+        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Ok(cx),
+        pinned => pinned,
+    }
+}
+
+/// Reads the first page of a walk over all keys, and returns it with the context for the others, which are of the same moment.
 async fn begin_walk(cx: Context, pattern: Option<&Bytes>) -> Result<(Context, Walked), Failure> {
+    // A single page needs no snapshot, and so does not depend on the primary site.
+    if cx.is_at_secondary_site()
+        && let only @ (_, None) = walk(&cx, None, pattern, SCAN_COUNT_MAX).await?
+    {
+        return Ok((cx, only));
+    }
+    let cx = at_snapshot_if_possible(cx).await?;
     let first = walk(&cx, None, pattern, SCAN_COUNT_MAX).await?;
     if first.1.is_none() || cx.is_staged() || cx.is_at_snapshot() {
         return Ok((cx, first));
     }
-    let at_primary = cx.at_primary_if(true);
-    match Box::pin(at_primary.pinned(&[])).await {
-        Ok(pinned) => walk(&pinned, None, pattern, SCAN_COUNT_MAX).await.map(|first| (pinned, first)),
-        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => Err(Failure::new(
-            "ERR KEYS and DBSIZE need a snapshot of this table, which is not possible on the sled engine, or at a secondary site \
-             whose proxy lacks the setting `sites`; use SCAN, whose pages are read at different moments",
-        )),
-        Err(failure) => Err(failure),
-    }
+    Err(Failure::new(
+        "ERR KEYS and DBSIZE need a snapshot of this table, which is not possible on the sled engine, or at a secondary site \
+         whose proxy lacks the setting `sites`; use SCAN, whose pages are read at different moments",
+    ))
 }
 
 /// KEYS pattern
@@ -220,11 +232,7 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// DBSIZE: the sum of the stores' counters at one moment. It walks the keys for a user who may read only some of them, and in a
 /// table without snapshots.
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
-    let cx = match Box::pin(cx.clone().at_primary_if(true).pinned(&[])).await {
-        Ok(pinned) => pinned,
-        Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => cx,
-        Err(failure) => return Err(failure),
-    };
+    let cx = at_snapshot_if_possible(cx).await?;
     if cx.is_at_snapshot()
         && let Some(count) = cx.keys.count_names().await?
     {
