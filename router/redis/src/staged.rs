@@ -112,6 +112,8 @@ struct State {
     is_probing: bool,
     /// At how many different moments the table may have been read.
     moments: usize,
+    /// It has read a page of an old hash's fields. Even an empty page is right only if the header has not changed since.
+    has_listed_fields: bool,
     /// Counts the changes that were staged.
     writes: u64,
     pages: PageChanges,
@@ -581,7 +583,8 @@ impl Staged {
                 return Ok(Committed::Again);
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
-            let is_one_moment = state.records.len() <= 1 || state.moments <= 1 || self.is_at_snapshot();
+            let is_one_record = state.records.len() <= 1 && !state.has_listed_fields;
+            let is_one_moment = is_one_record || state.moments <= 1 || self.is_at_snapshot();
             if is_read_only && self.watched.is_empty() && is_one_moment && state.joint.is_none() {
                 return Ok(Committed::Done);
             }
@@ -731,7 +734,10 @@ impl Keyspace for Staged {
             loop {
                 let asked = Fields { hash: hash.clone(), prefix: prefix.clone(), from: from.clone(), values };
                 let (page, next) = self.noted(self.table.fields(asked, limit).await)?;
-                self.state.lock().moments += 1;
+                {
+                    let mut state = self.state.lock();
+                    (state.moments, state.has_listed_fields) = (state.moments + 1, true);
+                }
                 let mut records = BTreeMap::new();
                 for Found { key, record } in page {
                     self.remember(key.clone(), Some(record.clone()), values)?;

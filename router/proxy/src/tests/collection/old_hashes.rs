@@ -129,6 +129,28 @@ async fn a_conversion_keeps_what_is_written_at_any_of_its_steps() {
 }
 
 #[tokio::test]
+async fn a_read_starts_again_if_the_hash_is_replaced_after_its_header_was_read() {
+    for (line, reply) in [
+        ("HGETALL k", "*2 $1 f $3 new"),
+        ("HVALS k", "*1 $3 new"),
+        ("HSCAN k 0", "*2 $1 0 *2 $1 f $3 new"),
+        ("HRANDFIELD k", "$1 f"),
+        ("HGET k f", "$3 new"),
+    ] {
+        let mut client = Client::at_level_5();
+        client.ask("HSET k f old").await;
+        let old = header(&client).await.expect("a header");
+        let new = Header { generation: old.generation + 1, ..old };
+        let replacement = Batch::new()
+            .and(new.put(&KEY, Expiry::Forever))
+            .and(Mutation::delete(old.field(&KEY, b"f")))
+            .and(Mutation::put_with(new.field(&KEY, b"f"), "new", PutOptions::new().kind(2)));
+        client.memory.others.lock().push_back(replacement);
+        assert_eq!(client.ask(line).await, reply, "{line}");
+    }
+}
+
+#[tokio::test]
 async fn fields_without_a_header_are_freed() {
     let mut client = Client::at_level_5();
     client.ask("HSET k f v").await;
