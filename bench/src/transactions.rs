@@ -12,7 +12,7 @@
 //! | Transfer in etcd | Does the same with two calls of `Txn`: one reads both keys, and one compares their revisions and writes them. |
 //!
 //! Latencies come from one client on a table with two shards, so half of those transfers stay within one shard. Rates come
-//! from 64 clients on a table with 64 shards. etcd has one Raft group, so its transfers never need a second round. The
+//! from 64 clients on a table with 64 shards, and for transfers also on a hash table with default settings. etcd has one Raft group, so its transfers never need a second round. The
 //! operations take turns of half a second, and the first round is not counted. CPU time is that of the stores or of etcd,
 //! including the work that follows a reply.
 //!
@@ -310,6 +310,7 @@ async fn compare(
 ) -> Result<Vec<(Operation, Tally)>> {
     use Operation::*;
     let operations = [Put, Batch, OneShardCommit, TwoShardCommit, Transfer].into_iter();
+    let operations = operations.filter(|it| workload.hash_keys.len() > 1 || *it == Transfer);
     let operations = operations.chain(workload.etcd.map(|_| EtcdTransfer));
     let mut tallies: Vec<(Operation, Tally)> = operations.map(|it| (it, Tally::default())).collect();
     // The first round only warms up.
@@ -368,6 +369,12 @@ async fn measure_speed(args: &Args, cluster: &Cluster, dir: &Path, figures: &mut
     report(figures, "per second", &tallies, 0, |tally| tally.latencies.len() as f64 / tally.seconds);
     report(figures, "CPU us of the servers", &tallies, 0, |tally| {
         tally.cpu_seconds * 1e6 / tally.latencies.len() as f64
+    });
+    undb_load::make_table(&cluster.client.admin(), "accounts", None).await?;
+    let workload = Workload::new(args, cluster, cluster.client.table("accounts").await?, etcd.as_ref());
+    let tallies = compare(args, cluster, &workload, args.clients).await?;
+    report(figures, "per second, default table", &tallies, 0, |tally| {
+        tally.latencies.len() as f64 / tally.seconds
     });
     Ok(())
 }

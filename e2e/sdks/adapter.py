@@ -138,10 +138,9 @@ class Adapter:
 
     async def transact(self, table, r):
         response = {"runs": 0}
-        tagged = await self.call(table.tagged) if any(step.get("tagged") for step in r["steps"]) else None
 
         def start(tx, step):
-            used = tagged if step.get("tagged") else self.client.table(step.get("table", r["table"]))
+            used = self.client.table(step.get("table", r["table"]))
             match step["op"]:
                 case "intrude":
                     return table.batch(map(mutation, step["mutations"])) if response["runs"] == 0 else None
@@ -214,8 +213,6 @@ class Adapter:
 
     async def run(self, r):
         table = self.client.table(r["table"])
-        if r.get("tagged"):
-            table = await self.call(table.tagged)
         if "stale_ms" in r:
             table = table.stale("any" if r["stale_ms"] < 0 else r["stale_ms"] / 1000)
         if "snapshot" in r:

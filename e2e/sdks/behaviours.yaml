@@ -7,7 +7,7 @@
 #
 # Each behaviour starts with an empty table, `hashed` (four shards) or `ordered` (split at f, m and t). With `as: user`, the client
 # may write keys that begin with "own", and read those that begin with "shared". With `as: admin`, it administers the table "$new",
-# which does not exist at first. Other clients have the cluster's client token. With `tagged`, a step uses the tagged table.
+# which does not exist at first. Other clients have the cluster's client token.
 #
 # `transact` runs its `steps` in one transaction, and returns the number of `runs` and the records of each read in the last one. The
 # `intruder` is a batch that is written outside the transaction, at the end of its first run. The step `intrude` writes such a batch
@@ -70,7 +70,6 @@
       mutations: [{op: increment, key: [u, visits], by: 1}, {op: check, key: [u, name], if_value: Bob}]
       expect: {error: CONDITION_FAILED, index: 1, current: {key: [u, name]}}
     - {op: write, mutations: [{op: delete, key: [u, visits]}, {op: increment, key: [u, name], by: 1}], expect: {error: NOT_AN_INTEGER}}
-    - {op: write, mutations: [{op: put, key: a, value: x}, {op: put, key: z, value: x}], expect: {error: INVALID_ARGUMENT}}
     - {op: scan, expect: {records: [{value: Ada}, {value: "2"}]}}
     - {op: write, mutations: [], expect: {results: []}}
 
@@ -167,16 +166,6 @@
     - {as: user, op: get_many, snapshot: s, keys: [shared1, secret], expect: {error: PERMISSION_DENIED}}
     - {as: user, op: scan, snapshot: s, span: {prefix: s}, expect: {error: PERMISSION_DENIED}}
     - {as: user, op: close_snapshot, name: s}
-
-- name: a tagged table keeps the names of Redis in a snapshot
-  table: ordered
-  steps:
-    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: before}]}
-    - {op: snapshot, name: s}
-    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: after}, {op: put, key: "user:{42}:name", value: after}]}
-    - {op: get, snapshot: s, tagged: true, key: "user:{42}:cart", expect: {record: {value: before}}}
-    - {op: scan, snapshot: s, tagged: true, span: {prefix: "user:"}, expect: {records: [{key: ["user:{42}:cart", ""], value: before}]}}
-    - {op: close_snapshot, name: s}
 
 - name: an increment is exact over all 64 bits
   table: hashed
@@ -316,38 +305,6 @@
     - {op: scan, limit: 9, cursor: $next, expect: {records: [{value: "3"}, {value: "4"}], cursor: null}}
     - {op: scan, limit: 3, reverse: true, page_size: 2, expect: {records: [{value: "4"}, {value: "3"}, {value: "2"}]}}
 
-- name: a tagged table takes and returns the names of Redis
-  table: ordered
-  steps:
-    - {op: write, mutations: [{op: put, key: "user:{42}:cart", value: literal}]}
-    - {op: watch, tagged: true, name: tagged, span: {prefix: "user:"}}
-    - op: write_many
-      tagged: true
-      mutations: [{op: put, key: "invoice:{user:42}", value: invoice}, {op: put, key: "42", value: plain}]
-    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: cart}, {op: put, key: "user:{42}:name", value: name}]}
-    - {op: next, name: tagged, count: 2, expect: {events: [{key: ["user:{42}:cart", ""]}, {key: ["user:{42}:name", ""]}]}}
-    - {op: write, tagged: true, mutations: [{op: put, key: "user:{z}", value: last}]}
-    - {op: get, key: ["42", "\x02user:{42}:cart\0\x01"], expect: {record: {value: cart}}}
-    - {op: get, tagged: true, key: "user:{42}:cart", expect: {record: {value: cart}}}
-    - {op: get_many, tagged: true, keys: ["user:{z}", "user:{y}"], expect: {records: [{value: last}, null]}}
-    - {op: scan, tagged: true, span: {prefix: "user:{42}"}, expect: {records: [{key: ["user:{42}:cart", ""]}, {value: name}]}}
-    - {op: scan, tagged: true, span: {within: ["42", ""]}, expect: {records: [{value: plain}]}}
-    - {op: scan, tagged: true, span: {prefix: "user:"}, limit: 1, expect: {records: [{value: cart}], cursor: =next}}
-    - {op: scan, tagged: true, span: {prefix: "user:"}, cursor: $next, expect: {records: [{value: name}, {value: last}]}}
-    - {op: scan, tagged: true, span: {between: [u, v]}, reverse: true, limit: 2, expect: {records: [{value: last}, {value: name}], cursor: =previous}}
-    - {op: scan, tagged: true, span: {between: [u, v]}, reverse: true, cursor: $previous, expect: {records: [{value: cart}]}}
-    - op: transact
-      steps:
-        - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:age", value: age}]}
-        - {op: write, mutations: [{op: put, key: "user:{42}:cart", value: literal again}]}
-        - {op: get_many, tagged: true, keys: ["user:{42}:cart"]}
-        - {op: scan, tagged: true, span: {prefix: "user:{42}"}, limit: 2}
-      expect: {reads: [[{value: cart}], [{key: ["user:{42}:age", ""]}, {value: cart}]]}
-    - {op: transact, steps: [{op: scan, tagged: true, span: {prefix: "user:"}, limit: 1}], expect: {error: NOT_SUPPORTED}}
-    - {op: delete_range, tagged: true, span: {prefix: "user:"}, expect: {deleted: 4}}
-    - {op: scan, tagged: true, expect: {records: [{value: plain}, {key: ["invoice:{user:42}", ""]}]}}
-    - {op: get, key: "user:{42}:cart", expect: {record: {value: literal again}}}
-
 - name: a lock has one holder, and each holder has a greater token
   table: hashed
   steps:
@@ -455,74 +412,40 @@
     - {as: admin, op: scan, table: $new, expect: {records: [{value: new}], cursor: null}}
     # Earlier releases saved a plain position.
     - {as: admin, op: scan, table: $new, cursor: "c\0\x01", expect: {records: [{value: new}]}}
-    - {as: admin, op: create_table, table: $new, literal_keys: true, if_not_exists: true, expect: {error: ALREADY_EXISTS}}
+    - {as: admin, op: create_table, table: $new, literal_keys: true, if_not_exists: true}
     - {as: admin, op: delete_table, table: $new}
 
-- name: a table with literal keys has one naming for all clients
-  table: hashed
-  steps:
-    - {as: admin, op: create_table, table: $new, replicas: 1, literal_keys: true}
-    - {as: admin, op: write, table: $new, mutations: [{op: put, key: "user:{42}:a", value: plain}]}
-    - {as: admin, op: write, table: $new, tagged: true, mutations: [{op: put, key: "user:{42}:b", value: tagged}]}
-    - {redis: "GET user:{42}:a", table: $new, eventually: true, expect: {reply: plain}}
-    - {redis: "SET user:{7}:c redis", table: $new}
-    - {as: admin, op: scan, table: $new, span: {prefix: "user:"}, expect: {records: [{value: plain}, {value: tagged}, {key: ["user:{7}:c", ""]}]}}
-    - {as: admin, op: transact, table: $new, steps: [{op: scan, tagged: true, span: {prefix: "user:"}, limit: 1}], expect: {reads: [[{value: plain}]]}}
-    - {as: admin, op: delete_prefix, table: $new, key: "user:{4", expect: {deleted: 2}}
-    - {as: admin, op: delete_table, table: $new}
-
-- name: reads in a transaction are repeatable across gets and scans
+- name: a key with braces has one name for all clients
   table: ordered
   steps:
-    - {op: write, mutations: [{op: put, key: [a, "1"], value: old}, {op: put, key: [a, "2"], value: old}]}
-    - op: transact
-      steps:
-        - {op: scan, span: {within: [a, "1"]}, limit: 5}
-        - {op: get_many, keys: [[a, "2"]]}
-        - {op: intrude, mutations: [{op: put, key: [a, "1"], value: new}, {op: put, key: [a, "2"], value: new}]}
-        - {op: get_many, keys: [[a, "1"]]}
-        - {op: scan, span: {within: [a, "2"]}, limit: 5}
-      expect:
-        runs: 2
-        first_reads: [[{value: old}], [{value: old}], [{value: old}], [{value: old}]]
-        reads: [[{value: new}], [{value: new}], [{value: new}], [{value: new}]]
+    - {op: watch, name: users, span: {prefix: "user:"}}
+    - {op: write, mutations: [{op: put, key: "user:{42}:a", value: sdk}, {op: put, key: "invoice:{user:42}", value: other}]}
+    - {redis: "GET user:{42}:a", expect: {reply: sdk}}
+    - {redis: "SET user:{7}:c redis"}
+    - {op: next, name: users, count: 2, expect: {events: [{key: ["user:{42}:a", ""]}, {key: ["user:{7}:c", ""]}]}}
+    - {op: scan, span: {prefix: "user:"}, expect: {records: [{value: sdk}, {key: ["user:{7}:c", ""], value: redis}]}}
+    - {op: transact, steps: [{op: scan, span: {prefix: "user:"}, limit: 1}], expect: {reads: [[{value: sdk}]]}}
+    - {op: delete_prefix, key: "user:", expect: {deleted: 2}}
+    - {op: scan, expect: {records: [{value: other}]}}
 
-- name: a scan with a limit conflicts only with the keys up to its last record
+- name: a batch is atomic across shards
   table: ordered
   steps:
-    - {op: write, mutations: [{op: put, key: job3, value: "3"}]}
-    - op: transact
-      steps: &first [{op: write, mutations: [{op: increment, key: jobs, by: 1}]}, {op: scan, span: {prefix: job}, limit: 1}]
-      intruder: [{op: put, key: job6, value: "6"}]
-      expect: {runs: 1, reads: [[{value: "3"}]]}
-    - {op: transact, steps: *first, intruder: [{op: put, key: job4, value: "4"}], expect: {runs: 1}}
-    - {op: transact, steps: *first, intruder: [{op: increment, key: jobs, by: 1}], expect: {runs: 1}}
-    - {op: transact, steps: *first, intruder: [{op: put, key: job2, value: "2"}], expect: {runs: 2, reads: [[{value: "2"}]]}}
-    - op: transact
-      steps: &last [{op: scan, span: {between: [job, job9]}, limit: 1, reverse: true}, {op: write, mutations: [{op: increment, key: jobs, by: 1}]}]
-      intruder: [{op: put, key: job5, value: "5"}]
-      expect: {runs: 1, reads: [[{value: "6"}]]}
-    - {op: transact, steps: *last, intruder: [{op: put, key: job7, value: "7"}], expect: {runs: 2, reads: [[{value: "7"}]]}}
-    - {op: get, key: jobs, expect: {record: {value: "7"}}}
-
-- name: a watch has no change from before its start time
-  table: ordered
-  steps:
-    - {op: watch, name: later, from_ms: $later, expect: {error: INVALID_ARGUMENT}}
-    - {op: watch, name: soon, span: {prefix: w}, from_ms: $soon}
-    - {op: write, mutations: [{op: put, key: w, value: after}]}
-    - {op: next, name: soon, count: 1, expect: {events: [{value: after, version: ">version_before_soon"}]}}
+    - op: write
+      mutations: [{op: put, key: z, value: last}, {op: increment, key: a, by: 2}, {op: increment, key: z2, by: 3}, {op: increment, key: a, by: 5}]
+      expect: {results: ["*", {number: 2}, {number: 3}, {number: 7}]}
+    - {op: write, mutations: [{op: put, key: z, value: changed, if_exists: false}, {op: delete, key: a}], expect: {error: CONDITION_FAILED, index: 0, current: {key: [z, ""]}}}
+    - {op: get_many, keys: [a, z], expect: {records: [{value: "7"}, {value: last}]}}
 
 - name: a range delete selects Redis keys by their names, and an empty prefix is refused
   table: ordered
   steps:
-    - {op: write_many, tagged: true, mutations: [{op: put, key: "invoice:{user:42}", value: kept}, {op: put, key: "user:1", value: gone}]}
+    - {op: write_many, mutations: [{op: put, key: "invoice:{user:42}", value: kept}, {op: put, key: "user:1", value: gone}]}
     - {op: delete_prefix, key: "", expect: {error: INVALID_ARGUMENT}}
     - {op: delete_range, span: {prefix: ""}, expect: {error: INVALID_ARGUMENT}}
-    - {op: delete_range, tagged: true, span: {prefix: ""}, expect: {error: INVALID_ARGUMENT}}
     - {op: delete_prefix, key: "user:", expect: {deleted: 1}}
     - {op: delete_range, span: {between: [u, v]}, expect: {deleted: 0}}
-    - {op: scan, tagged: true, expect: {records: [{value: kept}]}}
+    - {op: scan, expect: {records: [{value: kept}]}}
 
 - name: a paged Redis string is returned whole or refused, and its pages are hidden
   table: ordered
@@ -554,7 +477,6 @@
     - {op: get, key: h, expect: {error: WRONG_KIND}}
     - {op: get_many, keys: [a, h-list], expect: {error: WRONG_KIND}}
     - {op: scan, expect: {records: &collections [{key: [h, ""], length: 0}, {key: [h-list, ""], length: 0}]}}
-    - {op: scan, tagged: true, span: {prefix: h}, expect: {records: *collections}}
     - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}], expect: {reads: [*collections]}}
     - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}, {op: get_many, keys: [h]}], expect: {error: WRONG_KIND}}
     - {op: read_snapshot, keys: [h-list], expect: {error: WRONG_KIND}}

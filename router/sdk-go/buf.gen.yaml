@@ -24,7 +24,6 @@ inputs:
       - undb.v1.Tickets.Login
       - undb.v1.Router.Resolve
       - undb.v1.Router.Subscribe
-      - undb.v1.Splits.Hold
       - undb.v1.Kv.Session
       - undb.v1.Changes.Read
       - undb.v1.ChangeCursor

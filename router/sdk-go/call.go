@@ -22,7 +22,7 @@ const (
 )
 
 // errRegroup means that the keys of a request are no longer in one shard, and that nothing was changed.
-var errRegroup = invalid("the keys of a batch must be in one shard; keys with the same hash key always are")
+var errRegroup = unavailable("the table's shards keep changing; try again")
 
 // tooOldError means that the request id was refused for its time, and that no attempt was applied.
 type tooOldError struct{ refusal *pb.Error }
@@ -49,8 +49,9 @@ type call struct {
 	// isCommit is set for a transaction, whose refusal can come from a shard that does not know the request id.
 	isCommit bool
 	// The holder of a turn bypasses the store's window, which may be full of writes that wait for that turn.
-	holdsTurn bool
-	identity  *tableIdentity
+	holdsTurn   bool
+	identity    *tableIdentity
+	isConverter bool
 
 	round, timeouts int
 	asked           []uint64
@@ -116,10 +117,14 @@ func (c *call) run(ctx context.Context) (served, error) {
 
 func (c *call) header(routes *route.Route, shard *route.Shard, store uint64) *pb.Header {
 	found := c.live.client.discovery.Load()
+	var access pb.KeyAccess
+	if c.isConverter {
+		access = pb.KeyAccess_KEY_ACCESS_CONVERTER
+	}
 	return &pb.Header{
 		ClusterId: found.clusterID, Incarnation: max(found.incarnation, routes.Version.Incarnation),
 		TableId: routes.TableID, ShardId: shard.ID, Epoch: shard.Epoch, StoreId: store, RequestId: c.id,
-		OmitsVersions: c.omitsVersions, RawRecords: &rawRecords,
+		OmitsVersions: c.omitsVersions, RawRecords: &rawRecords, KeyAccess: access,
 	}
 }
 

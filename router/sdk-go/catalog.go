@@ -26,12 +26,11 @@ const (
 type TableOptions struct {
 	// Hashed spreads the keys by their hash instead of keeping them in order.
 	Hashed bool
-	// Shards makes it a hash table with this many shards. The default is 8.
+	// Shards makes it a hash table that begins with this many shards. The default is 1.
 	Shards int
 	// SplitKeys are the keys at which the shards of a range table begin, in ascending order.
 	SplitKeys []string
-	// LiteralKeys stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same
-	// records. A hash tag then does not keep keys in one shard. It cannot be changed later.
+	// LiteralKeys stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is finalized.
 	LiteralKeys bool
 	// Replicas is the number of replicas of each shard: 1, 3, 5 or 7.
 	Replicas int

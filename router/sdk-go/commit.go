@@ -30,8 +30,10 @@ const (
 // settles an attempt whose outcome is unknown.
 type commit struct {
 	// shares are in the order of their tables' ids.
-	shares  []tableShare
-	writes  bool
+	shares []tableShare
+	writes bool
+	// isBatch is set if the caller wants the results, and the conditions are its own.
+	isBatch bool
 	beganMs uint64
 }
 
@@ -151,12 +153,15 @@ func (c *commit) anchor() (int, string) {
 	return 0, string(c.shares[0].checks[0].GetStart())
 }
 
-// send commits exactly once, and reports false after a conflict.
-func (c *commit) send(ctx context.Context) (bool, error) {
+// send commits exactly once.
+func (c *commit) send(ctx context.Context) (*pb.CommitResponse, error) {
 	home, anchor := c.anchor()
 	t, lives := c.shares[home].table, make([]*liveRoute, len(c.shares))
 	for i, share := range c.shares {
 		lives[i] = share.table.live
+		if err := share.table.awaitWrites(ctx, share.mutations...); err != nil {
+			return nil, err
+		}
 	}
 	// Only a linked table can be served by another site, and it is alone in its transaction.
 	var f *footprint
@@ -183,21 +188,21 @@ func (c *commit) send(ctx context.Context) (bool, error) {
 				if access := live.route.Load().Link.GetAccess(); isCommitted && access == accessActivePrimary {
 					t.rememberWrite(live, f, result)
 				}
-				return isCommitted, nil
+				return result.response.GetCommit(), nil
 			}
 			if tooOld := (*tooOldError)(nil); errors.As(err, &tooOld) {
 				if ids++; ids > requestIDsMax {
-					return false, newError(pb.ErrorCode_TOO_OLD, "this machine's clock and the cluster's differ: %v", err)
+					return nil, newError(pb.ErrorCode_TOO_OLD, "this machine's clock and the cluster's differ: %v", err)
 				}
 				live.requestIDs.learnEarliest(shard, tooOld.refusal.GetWatermarkMs()+forgettingMarginMs)
 				continue
 			}
 		}
 		if !c.writes && errors.Is(err, ErrAmbiguous) {
-			return false, unavailable("the reads of the transaction could not be validated; try again")
+			return nil, unavailable("the reads of the transaction could not be validated; try again")
 		}
 		if err := t.awaitPrimary(ctx, err, &rule, deadline); err != nil {
-			return false, err
+			return nil, err
 		}
 	}
 }
@@ -222,7 +227,7 @@ func (c *commit) attempt(ctx context.Context, a *call, lives []*liveRoute) (serv
 			a.nextRound(ctx, 0, leaderlessPauseMax)
 			continue
 		}
-		wire, unsent := &pb.CommitRequest{BeganMs: c.beganMs}, slices.Clone(tickets)
+		wire, unsent := &pb.CommitRequest{BeganMs: c.beganMs, WantsResults: c.isBatch}, slices.Clone(tickets)
 		for _, p := range parts {
 			if shown := unsent[p.share]; shown != nil {
 				p.wire.Ticket, unsent[p.share] = shown.signed, nil
@@ -240,7 +245,8 @@ func (c *commit) attempt(ctx context.Context, a *call, lives []*liveRoute) (serv
 		} else {
 			home.shard.ProveLeader(store)
 			switch answer := response.GetCommit(); {
-			case answer.GetOutcome() == pb.CommitResponse_COMMITTED, answer.GetOutcome() == pb.CommitResponse_CONFLICT:
+			case answer.GetOutcome() == pb.CommitResponse_COMMITTED, answer.GetOutcome() == pb.CommitResponse_CONFLICT,
+				answer.GetOutcome() == pb.CommitResponse_CONDITION_FAILED && c.isBatch:
 				a.live.client.budget.successes.Add(1)
 				return served{response, home.shard, request.Header, address}, nil
 			case answer.GetOutcome() == pb.CommitResponse_CONDITION_FAILED && c.fenceAt(answer.GetFailed()) != nil:

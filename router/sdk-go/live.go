@@ -30,7 +30,6 @@ type liveRoute struct {
 	requestIDs requestIDs
 	elsewhere  elsewhere
 	ownWrites  ownWrites
-	hold       splitHold
 }
 
 // update replaces the route, unless next refuses.

@@ -54,7 +54,7 @@ func (t *Table) getManyRaw(ctx context.Context, keys []Key) ([]*Record, error) {
 func (t *Table) encodeKeys(keys []Key) (encoded []string, err error) {
 	encoded, hashed := make([]string, len(keys)), t.hashed()
 	for i, key := range keys {
-		if encoded[i], err = t.storedKey(key).encode(hashed); err != nil {
+		if encoded[i], err = key.encode(hashed); err != nil {
 			return nil, err
 		}
 	}
@@ -111,7 +111,7 @@ func (t *Table) WriteMany(ctx context.Context, mutations ...Mutation) ([]Outcome
 	var waves [][]int
 	seen := make(map[Key]int, len(mutations))
 	for i := range mutations {
-		if batch[i], outcomes[i].Err = t.encodeMutation(mutations[i]); outcomes[i].Err != nil {
+		if batch[i], outcomes[i].Err = mutations[i].encode(t.hashed()); outcomes[i].Err != nil {
 			continue
 		}
 		wave := seen[mutations[i].key]

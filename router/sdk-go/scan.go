@@ -60,10 +60,10 @@ func (t *Table) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Record,
 func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
 		t, options := t.pinned(), options
-		selected, left, err := t.beginScan(&options)
+		left, err := t.beginScan(ctx, &options)
 		for wanted := cmp.Or(options.Limit, math.MaxInt); err == nil && !left.Empty() && wanted > 0; {
 			var page Page
-			if page, err = t.selectedPage(ctx, options, &selected, left, wanted); err != nil {
+			if page, err = t.limitedPage(ctx, options, left, wanted); err != nil {
 				break
 			}
 			wanted -= len(page.Records)
@@ -78,59 +78,25 @@ func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Pa
 	}
 }
 
-// selectedPage returns at most wanted selected records from the first page of left.
-func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected *selection, left keys.Range, wanted int) (Page, error) {
-	pageSize := cmp.Or(max(options.PageSize, 0), defaultPageSize)
-	wanted = min(wanted, pageSize)
-	reading := ScanOptions{Reverse: options.Reverse, KeysOnly: options.KeysOnly || selected.isSearch, PageSize: pageSize}
-	if selected.isExact {
-		reading.PageSize = wanted
-	} else if selected.isSearch {
-		reading.PageSize = pageSizeMax
-	}
-	page, _, err := t.scanPage(ctx, &reading, left, false)
-	if err != nil {
-		return Page{}, err
-	}
-	page.Records = selected.filter(page.Records)
-	readsValues := reading.KeysOnly && !options.KeysOnly
-	if readsValues {
-		wanted = min(wanted, fittingPage(page.Records))
-	}
-	if len(page.Records) > wanted {
-		page.Records = page.Records[:wanted]
-		last := t.storedKey(page.Records[wanted-1].Key)
-		if page.Cursor = []byte(keys.Encode(t.hashed(), last.Hash, last.Sort)); !options.Reverse {
-			page.Cursor = append(page.Cursor, 0)
-		}
-	}
-	if readsValues {
-		page.Records, err = t.withValues(ctx, page.Records)
-	}
+// limitedPage returns at most wanted records from the first page of left.
+func (t *Table) limitedPage(ctx context.Context, options ScanOptions, left keys.Range, wanted int) (Page, error) {
+	options.PageSize = min(wanted, cmp.Or(max(options.PageSize, 0), defaultPageSize))
+	page, _, err := t.scanPage(ctx, &options, left, false)
 	return page, cmp.Or(err, t.refuseScannedPagedStrings(page.Records))
 }
 
-// fittingPage returns how many of the records make a page of a reasonable size, once their values are read.
-func fittingPage(records []Record) int {
-	count := 0
-	for bytes := 0; count < len(records) && bytes < batchBytesMax; count++ {
-		bytes += records[count].Size
-	}
-	return count
-}
-
-// beginScan returns the selection of a scan, and the stored keys that it has not passed yet. The table must be pinned.
-func (t *Table) beginScan(options *ScanOptions) (selection, keys.Range, error) {
+// beginScan returns the keys that a scan has not passed yet. The table must be pinned.
+func (t *Table) beginScan(ctx context.Context, options *ScanOptions) (keys.Range, error) {
 	if options.Limit < 0 {
-		return selection{}, keys.Range{}, invalid("ScanOptions.Limit is negative")
+		return keys.Range{}, invalid("ScanOptions.Limit is negative")
 	}
-	selected, err := t.selectSpan(options.Span)
+	all, err := options.Span.encode(t.hashed())
 	if err != nil {
-		return selected, keys.Range{}, err
+		return keys.Range{}, err
 	}
 	options.Cursor = t.identity.acceptCursor(options.Cursor)
-	left, err := options.remaining(selected.stored)
-	return selected, left, err
+	left, err := options.remaining(all)
+	return left, cmp.Or(err, t.awaitSpan(ctx, options.Span))
 }
 
 func (o *ScanOptions) remaining(all keys.Range) (keys.Range, error) {
@@ -172,7 +138,7 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	}
 	page, hashed := Page{Records: make([]Record, 0, len(sent.GetRecords()))}, t.hashed()
 	for _, one := range sent.GetRecords() {
-		if record, ok := keyedRecord(hashed, one); ok {
+		if record, ok := keyedRecord(hashed, one); ok && !t.isLeftOver(record.Key) {
 			page.Records = append(page.Records, record)
 		}
 	}

@@ -67,17 +67,14 @@ func TestSitesAlone(t *testing.T) {
 	site.start(t)
 	site.awaitReady(t)
 	for name, test := range map[string]func(*testing.T, *devSite){
-		"a wrong port is named":                   testWrongPort,
-		"concurrent gets have their own records":  testConcurrentGets,
-		"a scan has a limit":                      testScanLimit,
-		"a batch of two hash keys holds splits":   testSplitHold,
-		"an unset span deletes nothing":           testUnsetSpan,
-		"a tagged table selects by visible names": testTagged,
-		"a range delete spares a matching tag":    testDeleteByName,
-		"a range delete keeps the registry":       testDeleteAroundRegistry,
-		"a get of a paged string is refused":      testPagedString,
-		"a scan of a replaced table fails":        testReplacedTable,
-		"a snapshot keeps its moment":             testSnapshot,
+		"a wrong port is named":                  testWrongPort,
+		"concurrent gets have their own records": testConcurrentGets,
+		"a scan has a limit":                     testScanLimit,
+		"an unset span deletes nothing":          testUnsetSpan,
+		"a range delete keeps the registry":      testDeleteAroundRegistry,
+		"a get of a paged string is refused":     testPagedString,
+		"a scan of a replaced table fails":       testReplacedTable,
+		"a snapshot keeps its moment":            testSnapshot,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, site) })
 	}
@@ -147,23 +144,6 @@ func testReplacedTable(t *testing.T, site *devSite) {
 	equal(t, names, []string{"z"})
 }
 
-func testSplitHold(t *testing.T, site *devSite) {
-	table := site.create(t, "held")
-	_, err := table.Write(t.Context(), Delete(Key{"a", "1"}), Delete(Key{"a", "2"}))
-	check(t, err)
-	_, err = table.WriteMany(t.Context(), Put(K("a"), nil), Put(K("b"), nil))
-	check(t, err)
-	equal(t, table.live.hold.waiting == nil, true)
-	_, err = table.Write(t.Context(), Delete(K("a")), Delete(K("b")))
-	check(t, err)
-	eventually(t, func(context.Context) error {
-		if !site.open(t, "held").live.route.Load().HasSplitHold {
-			return errors.New("the table has no hold")
-		}
-		return nil
-	})
-}
-
 func testUnsetSpan(t *testing.T, site *devSite) {
 	table := site.create(t, "emptied")
 	putNames(t, table, "a")
@@ -176,36 +156,8 @@ func testUnsetSpan(t *testing.T, site *devSite) {
 	equal(t, deleted, 1)
 }
 
-func testDeleteByName(t *testing.T, site *devSite) {
-	ctx, table := t.Context(), site.create(t, "spared")
-	all := []string{"user:{42}:cart", "user:42", "invoice:{user:42}", "user:7", "user:{user:9}"}
-	outsideRange, outsideKey := []string{all[0], all[2]}, []string{all[0], all[2], all[3], all[4]}
-	for _, test := range []struct {
-		span Span
-		left []string
-	}{
-		{Prefix("user:"), outsideRange}, {Between(K("u"), K("v")), outsideRange},
-		{Within("user:42", ""), outsideKey}, {SortBetween("user:42", "", ""), outsideKey}, {All(), nil},
-	} {
-		putNames(t, table.Tagged(), all...)
-		deleted, err := table.DeleteRange(ctx, test.span)
-		check(t, err)
-		left, _ := scannedNames(t, table.Tagged(), ScanOptions{})
-		equal(t, []any{deleted, left}, []any{len(all) - len(test.left), test.left})
-	}
-
-	putNames(t, table, "a1", "b1")
-	if _, err := table.DeletePrefix(ctx, ""); !errors.Is(err, ErrInvalidArgument) {
-		t.Errorf("an empty prefix: %v", err)
-	}
-	deleted, err := table.DeletePrefix(ctx, "a")
-	check(t, err)
-	left, _ := scannedNames(t, table, ScanOptions{})
-	equal(t, []any{deleted, left}, []any{1, []string{"b1"}})
-}
-
 func testDeleteAroundRegistry(t *testing.T, site *devSite) {
-	site.run(t, "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: literal}, spec: {replication: {factor: 1}, literalKeys: true}}", "apply", "-f", "-")
+	site.run(t, "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: literal}, spec: {replication: {factor: 1}}}", "apply", "-f", "-")
 	table := site.open(t, "literal")
 	// A scan does not return real entries of the registry, so a plain record stands in for them.
 	putNames(t, table, "a", "z", registryHashKey, "\xff\xff")
@@ -219,7 +171,7 @@ func testDeleteAroundRegistry(t *testing.T, site *devSite) {
 }
 
 func testPagedString(t *testing.T, site *devSite) {
-	ctx, table, key := t.Context(), site.create(t, "paged").Tagged(), K("doc:{7}")
+	ctx, table, key := t.Context(), site.create(t, "paged"), K("doc:{7}")
 	eventually(t, func(context.Context) error {
 		connection, err := net.Dial("tcp", site.printedAddress(t, "redis"))
 		check(t, err)
@@ -281,67 +233,4 @@ func testPagedString(t *testing.T, site *devSite) {
 	for _, event := range events {
 		equal(t, []any{event.Record.Key, len(event.Record.Value)}, []any{key, 0})
 	}
-}
-
-func testTagged(t *testing.T, site *devSite) {
-	ctx, plain := t.Context(), site.create(t, "default")
-	table := plain.Tagged().AtPrimary()
-	watcher, err := table.Watch(ctx, WatchOptions{Span: Prefix("user:")})
-	check(t, err)
-	defer watcher.Close()
-	_, err = plain.Put(ctx, K("user:{42}:cart"), []byte("literal"))
-	check(t, err)
-	putNames(t, table, "invoice:{user:42}", "user:{42}:cart", "42", "user:{}", "user:{z}")
-	users := []string{"user:{42}:cart", "user:{}", "user:{z}"}
-
-	response, err := http.Get("http://" + site.printedAddress(t, "http") + "/v1/tables/default/kv/" + url.PathEscape(users[0]))
-	check(t, err)
-	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	check(t, err)
-	equal(t, string(body), users[0])
-
-	var watched []string
-	for event, err := range watcher.Events(ctx) {
-		check(t, err)
-		if watched = append(watched, string(event.Value)); len(watched) == len(users) {
-			break
-		}
-	}
-	equal(t, slices.Sorted(slices.Values(watched)), slices.Sorted(slices.Values(users)))
-
-	for _, test := range []struct {
-		span Span
-		want []string
-	}{
-		{All(), []string{"42", users[0], "invoice:{user:42}", users[1], users[2]}},
-		{Prefix("user:"), users}, {Prefix("user:{4"), users[:1]}, {Prefix("user:{42}"), users[:1]}, {Prefix("user:{}"), users[1:2]},
-		{Between(K("u"), K("v")), users}, {Within(users[0], ""), users[:1]}, {SortBetween(users[0], "", "x"), users[:1]},
-		{Within("42", ""), []string{"42"}},
-	} {
-		names, _ := scannedNames(t, table, ScanOptions{Span: test.span})
-		equal(t, names, test.want)
-	}
-	for _, isReverse := range []bool{false, true} {
-		first, cursor := scannedNames(t, table, ScanOptions{Span: Prefix("user:"), Reverse: isReverse, Limit: 2})
-		rest, _ := scannedNames(t, table, ScanOptions{Span: Prefix("user:"), Reverse: isReverse, Cursor: cursor})
-		equal(t, []int{len(first), len(rest)}, []int{2, 1})
-	}
-
-	tx := &Tx{client: table.live.client}
-	check(t, tx.Put(table, K("new:{42}"), []byte("own")))
-	own, err := tx.Get(ctx, plain, underTag(K("new:{42}")))
-	check(t, err)
-	equal(t, own.Key, Key{"42", "\x02new:{42}\x00\x01"})
-	if _, err := tx.Scan(ctx, table, ScanOptions{Span: Prefix("user:")}, 10); !errors.Is(err, ErrNotSupported) {
-		t.Errorf("a search in a transaction: %v", err)
-	}
-
-	deleted, err := table.DeleteRange(ctx, Prefix("user:"))
-	check(t, err)
-	left, _ := scannedNames(t, table, ScanOptions{})
-	equal(t, []any{deleted, left}, []any{3, []string{"42", "invoice:{user:42}"}})
-	literal, err := plain.Get(ctx, K(users[0]))
-	check(t, err)
-	equal(t, string(literal.Value), "literal")
 }

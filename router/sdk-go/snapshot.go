@@ -33,6 +33,13 @@ type Snapshot struct {
 //
 // A secondary site of an active-active table refuses with [ErrNotPrimary], unless the table is given as [Table.AtPrimary].
 func (c *Client) Snapshot(ctx context.Context, tables ...*Table) (*Snapshot, error) {
+	for _, table := range tables {
+		if table != nil {
+			if err := table.awaitConversion(ctx); err != nil {
+				return nil, err
+			}
+		}
+	}
 	return c.openSnapshot(ctx, tables, snapshotRenewInterval)
 }
 
@@ -55,7 +62,7 @@ func newSnapshot(parts []snapshotPart, opened *pb.SnapshotResponse, renewInterva
 	return s, nil
 }
 
-// Table returns one of the snapshot's tables as of its moment. [Table.Tagged] carries over, and [Table.Stale] has no effect.
+// Table returns one of the snapshot's tables as of its moment. [Table.Stale] has no effect.
 func (s *Snapshot) Table(table *Table) (*SnapshotTable, error) {
 	if table == nil {
 		return nil, invalid("the table is nil")
@@ -69,7 +76,7 @@ func (s *Snapshot) Table(table *Table) (*SnapshotTable, error) {
 		}
 		return nil, invalid("table %q is not part of this snapshot; name it when you open the snapshot, with the same client", table.Name())
 	}
-	return &SnapshotTable{Table{live: view, consistency: pb.Consistency_PINNED, sites: pb.SiteRule_SITE_RULE_PRIMARY, wantsTags: table.wantsTags}}, nil
+	return &SnapshotTable{Table{live: view, consistency: pb.Consistency_PINNED, sites: pb.SiteRule_SITE_RULE_PRIMARY}}, nil
 }
 
 // Close ends the snapshot for all its tables, and waits until the stores have released it, for at most the client's timeout. If it

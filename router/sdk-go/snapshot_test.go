@@ -93,7 +93,7 @@ func TestAnOpeningIsRepeatedWithTheLatestRoute(t *testing.T) {
 	split := []*pb.Shard{scriptedShard(2, "m", "t", 2), scriptedShard(3, "t", "", 2)}
 	client, table, store := openSnapshotStore(t,
 		refused(pb.ErrorCode_NOT_LEADER), openingFailed(pb.ErrorCode_SERVER_BUSY), openingFailed(pb.ErrorCode_EPOCH_NOT_MATCH, split...))
-	snapshot, err := client.Snapshot(t.Context(), table, table.Tagged())
+	snapshot, err := client.Snapshot(t.Context(), table, table)
 	check(t, err)
 	check(t, snapshot.Close())
 	check(t, snapshot.Close())
@@ -179,7 +179,7 @@ func testSnapshot(t *testing.T, site *devSite) {
 	const manifest = "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: ordered}, " +
 		"spec: {replication: {factor: 1}, partitioning: {type: range, splitKeys: [m]}}}"
 	site.run(t, manifest, "apply", "-f", "-")
-	ctx, ordered := t.Context(), site.open(t, "ordered").Tagged()
+	ctx, ordered := t.Context(), site.open(t, "ordered")
 	client := ordered.live.client
 	shipped, err := client.CreateTable(ctx, "shipped", TableOptions{Shards: 2, Replicas: 1})
 	check(t, err)

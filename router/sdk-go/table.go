@@ -17,7 +17,8 @@ type Table struct {
 	sites       pb.SiteRule
 	// omitsVersions is set for a write whose caller does not get a version.
 	omitsVersions bool
-	wantsTags     bool
+	// isConverter is set for the reads of records that are stored under a hash tag.
+	isConverter bool
 	// identity is set if the handle is pinned to one table.
 	identity *tableIdentity
 }
@@ -64,7 +65,7 @@ func (t *Table) Get(ctx context.Context, key Key) (Record, error) { return t.get
 func (t *Table) Meta(ctx context.Context, key Key) (Record, error) { return t.get(ctx, key, true) }
 
 func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) {
-	encoded, err := t.storedKey(key).encode(t.hashed())
+	encoded, err := key.encode(t.hashed())
 	if err != nil {
 		return Record{}, err
 	}
@@ -84,6 +85,13 @@ func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) 
 
 // getEncoded reads keys of one shard.
 func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue, wantsChecks bool) (*pb.GetResponse, error) {
+	if t.isConverting() {
+		return t.getBothForms(ctx, encoded, noValue, wantsChecks)
+	}
+	return t.getLiteral(ctx, encoded, noValue, wantsChecks)
+}
+
+func (t *Table) getLiteral(ctx context.Context, encoded []string, noValue, wantsChecks bool) (*pb.GetResponse, error) {
 	get := &pb.GetRequest{Keys: make([][]byte, len(encoded)), NoValue: noValue, Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites}
 	get.WantsChecks, get.Moment = wantsChecks, t.live.viewID()
 	read := call{key: encoded[0]}
@@ -109,7 +117,7 @@ func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue, wants
 
 // repeatable runs a call that needs no request id, at the site that must serve it. It updates rule if that must be the primary.
 func (t *Table) repeatable(ctx context.Context, template call, f *footprint, rule *pb.SiteRule) (served, error) {
-	template.identity = t.identity
+	template.identity, template.isConverter = t.identity, t.isConverter
 	template.isStale = t.consistency != pb.Consistency_LINEARIZABLE
 	template.deadline = t.live.client.deadline(ctx, time.Now())
 	for asked := *rule; ; {

@@ -161,7 +161,6 @@ func (tx *Tx) GetMany(ctx context.Context, table *Table, keys ...Key) ([]*Record
 	err = tx.with(table, func(used *txTable) (err error) {
 		for i := 0; i < len(encoded) && err == nil; i++ {
 			records[i], err = used.get(encoded[i], tx.client.clock.nowMs())
-			records[i] = withKey(records[i], keys[i])
 		}
 		return cmp.Or(err, table.refuseRedisValues(records...))
 	})
@@ -169,16 +168,6 @@ func (tx *Tx) GetMany(ctx context.Context, table *Table, keys ...Key) ([]*Record
 		return nil, err
 	}
 	return records, nil
-}
-
-// withKey is needed because a transaction can use one record both by its stored key and through [Table.Tagged].
-func withKey(record *Record, key Key) *Record {
-	if record == nil || record.Key == key {
-		return record
-	}
-	renamed := *record
-	renamed.Key = key
-	return &renamed
 }
 
 func (tx *Tx) read(ctx context.Context, table *Table, missing map[string]Key) error {
@@ -209,13 +198,9 @@ func (tx *Tx) Scan(ctx context.Context, table *Table, options ScanOptions, limit
 		return nil, invalid("the limit of a scan in a transaction must be positive")
 	}
 	table = table.pinned()
-	selected, left, err := table.beginScan(&options)
+	left, err := table.beginScan(ctx, &options)
 	if err != nil {
 		return nil, err
-	}
-	if selected.isSearch {
-		return nil, newError(pb.ErrorCode_NOT_SUPPORTED,
-			"keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole table; scan one key, or a prefix with a whole tag")
 	}
 	limit = min(limit, cmp.Or(options.Limit, limit))
 	err = tx.with(table, func(used *txTable) error {
@@ -234,7 +219,7 @@ func (tx *Tx) Scan(ctx context.Context, table *Table, options ScanOptions, limit
 		if page, isHidden, err = tx.scanPage(ctx, table, &paging, left); err != nil {
 			break
 		}
-		if records = append(records, selected.filter(page.Records)...); page.Cursor == nil {
+		if records = append(records, page.Records...); page.Cursor == nil {
 			break
 		}
 		left, sizeMin = options.from(left, page.Cursor), 1
@@ -291,8 +276,7 @@ func (tx *Tx) scanPage(ctx context.Context, table *Table, options *ScanOptions, 
 				return err
 			}
 			if record != nil {
-				hash, sort, _ := keys.Decode(hashed, key)
-				page.Records = append(page.Records, *withKey(record, Key{hash, sort}))
+				page.Records = append(page.Records, *record)
 			}
 		}
 		return nil
@@ -322,7 +306,7 @@ func (tx *Tx) Write(table *Table, mutations ...Mutation) error {
 		// The caller may reuse its buffer before the commit.
 		m.value, m.returnPrevious = slices.Clone(m.value), false
 		var err error
-		if batch[i], err = table.encodeMutation(m); err != nil {
+		if batch[i], err = m.encode(table.hashed()); err != nil {
 			return err
 		}
 	}
@@ -352,5 +336,6 @@ func (tx *Tx) conclude(ctx context.Context, hasSucceeded bool, beganMs uint64, h
 			return verdict == pb.ValidateResponse_UNCHANGED, err
 		}
 	}
-	return c.send(ctx)
+	answer, err := c.send(ctx)
+	return answer.GetOutcome() == pb.CommitResponse_COMMITTED, err
 }

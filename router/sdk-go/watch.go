@@ -61,8 +61,7 @@ type WatchOptions struct {
 // The context bounds only this call. Close the watcher when you are done.
 func (t *Table) Watch(ctx context.Context, options WatchOptions) (*Watcher, error) {
 	routes := t.live.route.Load()
-	selected, err := t.selectSpan(options.Span)
-	bounds := selected.stored
+	bounds, err := options.Span.encode(routes.Hashed)
 	switch {
 	case err != nil:
 		return nil, err
@@ -104,7 +103,7 @@ func (t *Table) Watch(ctx context.Context, options WatchOptions) (*Watcher, erro
 		}
 		parts = append(parts, o.parts...)
 	}
-	return newWatcher(t, routes.TableID, selected, parts), nil
+	return newWatcher(t, routes.TableID, parts), nil
 }
 
 // openParts sets the first positions of some keys, and checks that their shards can serve them.

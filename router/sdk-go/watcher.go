@@ -23,11 +23,10 @@ var eventTypes = map[pb.ChangeEvent_Kind]EventType{
 // Watcher is an open stream of changes. One goroutine at a time may use it. A watcher that is not read costs the stores no
 // disk space, and does not delay other watchers.
 type Watcher struct {
-	table    *Table
-	tableID  uint64
-	selected selection
-	ctx      context.Context
-	cancel   context.CancelFunc
+	table   *Table
+	tableID uint64
+	ctx     context.Context
+	cancel  context.CancelFunc
 	// Background goroutines only send steps. The goroutine that reads runs them, and owns all fields below.
 	steps    chan func() error
 	locating chan struct{}
@@ -61,9 +60,9 @@ type feed struct {
 	stream *changeStream
 }
 
-func newWatcher(table *Table, tableID uint64, selected selection, parts []*part) *Watcher {
+func newWatcher(table *Table, tableID uint64, parts []*part) *Watcher {
 	w := &Watcher{
-		table: table, tableID: tableID, selected: selected, first: parts[0], feeds: map[uint64]*feed{},
+		table: table, tableID: tableID, first: parts[0], feeds: map[uint64]*feed{},
 		steps: make(chan func() error, 4), locating: make(chan struct{}, concurrentRequestsMax),
 	}
 	w.ctx, w.cancel = context.WithCancel(table.live.client.ctx)
@@ -225,8 +224,7 @@ func (w *Watcher) accept(f *feed, response *pb.ChangesResponse) error {
 			return newError(pb.ErrorCode_NOT_SUPPORTED, "a store sent a kind of change that this client does not know; upgrade the client")
 		}
 		record, isValid := keyedRecord(routes.Hashed, sent.GetRecord())
-		if name, isSelected := w.selected.name(record.Key); isValid && isSelected {
-			record.Key = name
+		if isValid && !w.table.isLeftOver(record.Key) {
 			events = append(events, Event{eventTypes[sent.GetKind()], record, sent.GetPosition(), response.GetCoalesced() || sent.GetSkipsStates()})
 		}
 	}

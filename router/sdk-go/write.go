@@ -23,11 +23,10 @@ const (
 	deleteRangeTimeout = time.Minute
 )
 
-// Write applies up to 1,000 mutations atomically and exactly once, and returns a result for each. Their keys must be in one shard,
-// as keys with the same hash key always are. If a condition does not hold, it returns a [*ConditionError].
+// Write applies up to 1,000 mutations atomically and exactly once, and returns a result for each. If a condition does not hold, it
+// returns a [*ConditionError].
 //
-// A split could separate different hash keys, so a batch with several of them permanently stops the table's automatic splits.
-// [Client.Transact] works across shards instead.
+// Keys that share a shard take one log entry, as keys with the same hash key always do. Any other batch is a transaction.
 func (t *Table) Write(ctx context.Context, mutations ...Mutation) ([]Result, error) {
 	if err := checkSize("mutations of a batch", len(mutations), batchLenMax); err != nil || len(mutations) == 0 {
 		return nil, err
@@ -35,25 +34,51 @@ func (t *Table) Write(ctx context.Context, mutations ...Mutation) ([]Result, err
 	batch := make([]encodedMutation, len(mutations))
 	for i := range mutations {
 		var err error
-		if batch[i], err = t.encodeMutation(mutations[i]); err != nil {
+		if batch[i], err = mutations[i].encode(t.hashed()); err != nil {
 			return nil, err
 		}
 	}
-	if len(batch) > 1 {
-		t.holdTogether(ctx, batch)
+	results, err := t.writeEncoded(ctx, batch)
+	if errors.Is(err, errRegroup) && !errors.Is(err, ErrAmbiguous) {
+		return t.commitBatch(ctx, batch)
 	}
-	return t.writeEncoded(ctx, batch)
+	return results, err
 }
 
-// holdTogether holds the table's splits if a batch has several hash keys, and has not been separated yet.
-func (t *Table) holdTogether(ctx context.Context, batch []encodedMutation) {
-	live, hash := t.serving(t.sites, pb.Consistency_LINEARIZABLE), t.storedKey(batch[0].key).Hash
-	shard := live.route.Load().Locate(batch[0].encoded)
-	hasOtherHash := func(m encodedMutation) bool { return t.storedKey(m.key).Hash != hash }
-	isOutside := func(m encodedMutation) bool { return !shard.Range.Contains(m.encoded) }
-	if slices.ContainsFunc(batch, hasOtherHash) && !slices.ContainsFunc(batch, isOutside) {
-		live.holdSplits(ctx, t.live.client.deadline(ctx, time.Now()))
+// commitBatch applies a batch whose keys are in several shards.
+func (t *Table) commitBatch(ctx context.Context, batch []encodedMutation) ([]Result, error) {
+	// A commit has its mutations in the order of their keys.
+	order := make([]int, len(batch))
+	for i := range order {
+		order[i] = i
 	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(batch[a].encoded, batch[b].encoded) })
+	share := tableShare{table: forTransaction(t), id: t.live.route.Load().TableID}
+	for n, i := range order {
+		if n == 0 || batch[order[n-1]].encoded != batch[i].encoded {
+			share.mutations = append(share.mutations, nil)
+		}
+		last := &share.mutations[len(share.mutations)-1]
+		*last = append(*last, batch[i])
+	}
+	c := &commit{shares: []tableShare{share}, writes: true, isBatch: true, beganMs: t.live.client.clock.nowMs()}
+	answer, err := c.send(ctx)
+	if err != nil {
+		return nil, err
+	}
+	response := &pb.WriteResponse{Applied: answer.GetOutcome() == pb.CommitResponse_COMMITTED, Results: answer.GetResults()}
+	switch {
+	case response.Applied && len(response.Results) == len(order):
+		response.Results = make([]*pb.MutationResult, len(order))
+		for n, i := range order {
+			response.Results[i] = answer.GetResults()[n]
+		}
+	case answer.GetOutcome() == pb.CommitResponse_CONDITION_FAILED && int(answer.GetFailed()) < len(order):
+		response.Failed = uint32(order[answer.GetFailed()])
+	default:
+		response = nil
+	}
+	return resultsOf(batch, response)
 }
 
 func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Result, error) {
@@ -69,6 +94,9 @@ func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Re
 		return !slices.ContainsFunc(batch, func(m encodedMutation) bool { return !shard.Range.Contains(m.encoded) })
 	}
 	deadline, rule := t.live.client.deadline(ctx, time.Now()), t.sites
+	if err := t.awaitWrites(ctx, batch); err != nil {
+		return nil, err
+	}
 	f := t.footprintOf(batch)
 	// Each pass has a new request id. It is repeated only if no attempt with the previous id can have been applied.
 	for ids := 1; ; {
@@ -124,7 +152,7 @@ func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, e
 
 // DeleteRange removes all records of a span, and returns their number. It is not atomic, and is safe to repeat after an error.
 //
-// A Redis key is never removed because of its hash tag alone. Only [All] empties the table: the zero Span, an empty [Prefix] and a
+// Only [All] empties the table: the zero Span, an empty [Prefix] and a
 // range without bounds are an [ErrInvalidArgument].
 func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
 	if span.bounds == nil || span.lacksBounds {
@@ -132,11 +160,11 @@ func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
 			"call DeleteRange with undb.All() if you mean that", t.Name())
 	}
 	t = t.pinned()
-	selected, err := t.selectSpan(span)
-	if err == nil && (!selected.isExact || t.canHoldOtherNames(span, selected.stored)) {
+	left, err := span.encode(t.hashed())
+	if err == nil && t.canHoldOtherNames(span, left) {
 		return t.deleteEach(ctx, span)
 	}
-	left := selected.stored
+	err = cmp.Or(err, t.awaitSpan(ctx, span))
 	// Redis values outside the span need the collector's registry, or their pages would never be freed.
 	keepsRegistry, registry := left != keys.Range{}, keys.WithPrefix(keys.Encode(t.hashed(), registryHashKey, ""))
 	// No encoded key is empty.

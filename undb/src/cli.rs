@@ -49,6 +49,7 @@ pub enum Command {
     Describe(describe::Args),
     Delete(delete::Args),
     Undelete(undelete::Args),
+    ResolveKey(crate::command::resolve_key::Args),
     Status(status::Args),
     Explain(explain::Args),
     Forecast(crate::command::forecast::Args),

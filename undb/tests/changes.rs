@@ -300,9 +300,9 @@ fn the_command_line_and_http_resume_from_a_cursor_and_respect_rights() {
     good(&["import", "--table", "shop-carts", "--bulk", "--key", "k", "--value", "v", &rows]);
     assert_eq!(kv(&["scan"]), "ann/1\tagain\n");
 
-    // A key with a hash tag is selected by that tag or its name, and shown by its name.
+    // A key with a hash tag is selected by its name alone.
     assert_eq!(http(&dev, "token-of-clients", "PUT /v1/tables/shop-carts/kv/%7Bt%7Ds", "v").0, 204);
-    assert_eq!(kv(&["watch", "--key", "t", "--from", "start", "--no-follow"]), "put\t{t}s\tv\n");
+    assert_eq!(kv(&["watch", "--key", "t", "--from", "start", "--no-follow"]), "");
     for command in [&["watch", "--from", "start", "--no-follow", "--key"][..], &["scan", "--prefix"]] {
         let ran = run_as(&admins, &[&["kv"], command, &["{t}s", "--table", "shop-carts"]].concat());
         assert!(ran.code == 0 && ran.text().ends_with("{t}s\tv\n"), "{command:?}: {}", ran.stderr);

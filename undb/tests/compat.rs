@@ -2,6 +2,7 @@
 
 mod files;
 mod hashes;
+mod key_names;
 mod level_4;
 mod processes;
 
@@ -150,13 +151,17 @@ fn assert_same_records(cluster: &Endpoints, release: &str, fixture: &Path, ignor
     assert!(files.len() >= 4, "the fixture of {release} lacks tables");
     for file in files.into_iter().map(|entry| entry.expect("a file").path()) {
         let table = file.file_stem().expect("a name").to_string_lossy();
-        let expected = records(&std::fs::read_to_string(&file).expect("text"));
+        let by_name = |lines: &str| key_names::by_name(records(lines));
+        let expected = by_name(&std::fs::read_to_string(&file).expect("text"));
+        until("the names of the keys", || {
+            cluster.run(&["describe", "table", &table]).text().contains("literalKeys: true")
+        });
         assert!(!expected.is_empty(), "the fixture of {release} has no records of {table}");
         // The engine sled keeps no snapshots, and nothing writes meanwhile.
         let scan = cluster.run(&["kv", "scan", "--json", "--allow-inconsistent", "--table", &table]);
         assert_eq!(scan.code, 0, "table {table} of {release}: {}", scan.stderr);
         hashes::assert_same_hashes(cluster, &table, &expected);
-        let mut found = hashes::without_old_hashes(&expected, records(&scan.text()));
+        let mut found = hashes::without_old_hashes(&expected, by_name(&scan.text()));
         let expected = hashes::without_old_hashes(&expected, expected.clone());
         found.iter_mut().zip(&expected).for_each(|(found, old)| undo_catalog_migration(found, old));
         assert_eq!(found, expected, "table {table} of {release}");
@@ -217,10 +222,10 @@ fn the_backup_of_each_release_restores_every_record() {
             let location = followed.join("backup");
             restore(&[&location.to_string_lossy(), "--at", read("time.txt").trim(), "--table", "followed"]);
             let found = dev.good(&["kv", "scan", "--json", "--table", "followed"]);
-            let expected = records(&read("records.jsonl"), Some("version"));
+            let expected = key_names::by_name(records(&read("records.jsonl"), Some("version")));
             hashes::assert_same_hashes(&Endpoints::of(&dev), "followed", &expected);
             assert_eq!(
-                hashes::without_old_hashes(&expected, records(&found, Some("version"))),
+                hashes::without_old_hashes(&expected, key_names::by_name(records(&found, Some("version")))),
                 hashes::without_old_hashes(&expected, expected.clone()),
                 "{release}"
             );
@@ -237,7 +242,8 @@ fn the_links_and_cursors_of_each_release_resume() {
         let clock = clock_at(&sites.join("active.jsonl"));
         let [east, west] = [("east", "127.0.0.1:7485"), ("west", "127.0.0.1:7486")].map(|(name, link)| {
             let mut program = crate::harness::command();
-            program.envs(clock.clone());
+            // The records are compared as they are stored.
+            program.envs(clock.clone()).env("UNDB_HOLD_LEVEL", "1");
             Dev::start_from(
                 program,
                 &sites.join(name),

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 use undb_graph::{GraphTable, Settings};
 use undb_graph_model::{Vertex, VertexId};
-use undb_sdk::{Client, ErrorCode, Span};
+use undb_sdk::Client;
 
 /// Deletes a table, and creates another with its name.
 pub async fn replace_table(client: Client, name: &str) {
@@ -66,25 +66,6 @@ async fn a_read_of_a_replaced_table_is_complete_or_fails() {
             assert!(!text.contains(r#"{"end":"#), "{args:?}");
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_selection_does_not_continue_in_a_new_table() {
-    const TABLE: &str = "files-selection";
-    let table = shared::table(TABLE, 1).await;
-    let selection =
-        must(undb_redis::Selection::new(table.clone(), Span::Within("a{b}".into(), "".into()), false));
-    let mut scan = must(selection.scan(false, false, 10));
-    // This reads all of the key's own range, so the next page comes from the search for its tag.
-    must(scan.next_page().await);
-    let old_id = table.id();
-    replace_table(shared::client().await, TABLE).await;
-    let poll = Poll::new("the handle to notice the deletion or the new table");
-    let is_deleted = |error: undb_sdk::Error| error.code() == ErrorCode::TableNotFound;
-    while !table.get("a").await.is_err_and(is_deleted) && table.id() == old_id {
-        must(poll.pause("it has the old route").await);
-    }
-    assert_eq!(scan.next_page().await.expect_err("another table").code(), ErrorCode::TableNotFound);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,26 +150,24 @@ async fn a_truncated_export_is_not_imported_as_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_names_tagged_keys_and_refuses_streams_that_depend_on_the_server() {
+async fn an_export_refuses_streams_that_depend_on_the_server() {
     const TABLE: &str = "files-notes";
     const PADDED: &[u8] = b"xxx\x00\xff\xff";
     const COMPACT: &[u8] = b"xxx\x7f\xff";
     shared::table(TABLE, 1).await;
     let dev = shared::dev();
     let mut redis = redis_connection(&dev.resp, TABLE);
-    run(&mut redis, "SET user:{42}:name Ada");
     for (key, len) in [("shorter", 16_377), ("events", 16_378), ("longer", 16_379)] {
         run(&mut redis, &format!("XADD {key} 1-1 body {}", "x".repeat(len)));
     }
     let export = |flags: &[&str]| dev.run(&[&["export", "--table", TABLE, "--format"], flags].concat());
     let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
-    assert!(export(&["csv"]).says("1 key with a hash tag, such as `user:{42}:name`"));
     let ran = export(&["rdb"]);
     assert!(ran.code == 6 && ran.says("`events`") && ran.says("--stream-encoding compact"), "{}", ran.stderr);
     assert!(!has(&ran.stdout, PADDED));
     for (form, bytes) in [("padded", PADDED), ("compact", COMPACT)] {
         let ran = export(&["rdb", "--stream-encoding", form]);
-        assert!(ran.code == 0 && has(&ran.stdout, bytes) && !ran.says("hash tag"), "{form}: {}", ran.stderr);
+        assert!(ran.code == 0 && has(&ran.stdout, bytes), "{form}: {}", ran.stderr);
     }
 
     let config = undb_proxy::Config {

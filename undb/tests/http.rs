@@ -85,7 +85,6 @@ fn batches(dev: &Dev) {
     );
 
     for (mutations, expected) in [
-        (json!([{"op": "delete", "key": "a"}, {"op": "delete", "key": "z"}]), "same hash tag"),
         (json!([{"op": "delete", "key": "a"}, {"op": "put", "key": "a"}]), "mutations[1]: a put needs value"),
         (json!([{"op": "delete", "key": "a", "if_exists": true, "if_version": 1}]), "only one of"),
         (json!([{"op": "delete", "key": "a", "if_match": 1}]), "unknown field `if_match`"),
@@ -197,8 +196,8 @@ fn phantoms(dev: &Dev) {
         }
     };
     for (query, inserted, status) in [
-        ("prefix=seat:&tagged=none", "other", 200),
-        ("prefix=seat:&tagged=none", "seat:1", 409),
+        ("prefix=seat:", "other", 200),
+        ("prefix=seat:", "seat:1", 409),
         ("prefix=seat:", "seat:%7Bb%7D", 409),
         ("prefix=seat:%7Bc%7D", "seat:%7Bd%7D", 200),
         ("prefix=seat:%7Bc%7D", "seat:%7Bc%7D:1", 409),
@@ -213,8 +212,7 @@ fn phantoms(dev: &Dev) {
 /// It uses the hash `h`, which has one field.
 fn commits_of_redis_values(dev: &Dev) {
     let with = |mutation: Value| json!({"checks": [], "mutations": [{"table": "two", "op": "increment", "key": "edits"}, mutation]});
-    let records =
-        || ask(dev, "GET default/scan?prefix=h&tagged=none").1["records"].as_array().expect("records").len();
+    let records = || ask(dev, "GET default/scan?prefix=h").1["records"].as_array().expect("records").len();
     let expire = with(json!({"table": "default", "op": "expire", "key": "h", "ttl_ms": 1}));
     let refusal = commit(dev, "", &expire).1;
     assert_eq!((&refusal["code"], records()), (&json!("WRONG_KIND"), 1));

@@ -178,7 +178,7 @@ fn pipes_reruns_and_hostile_text_through_the_command() {
     assert_eq!(dev.run_fed(&tagged, b"k,v\n{user:1}:name,Ada\n").code, 0);
     assert_eq!([redis_get("{user:1}:name"), dev.good(&["kv", "get", "{user:1}:name"])], ["Ada\n", "Ada"]);
     assert_eq!(dev.run_fed(&[&tagged[..], &["--literal-keys"]].concat(), b"k,v\n{id},Bob\n").code, 0);
-    assert_eq!([redis_get("{id}"), dev.good(&["kv", "get", "{id}"])], ["", "Bob"]);
+    assert_eq!([redis_get("{id}"), dev.good(&["kv", "get", "{id}"])], ["Bob\n", "Bob"]);
     for (change, value) in
         [(&["put", "1"][..], "1\n"), (&["incr"], "2\n"), (&["cas", "3", "--expect", "2"], "3\n")]
     {

@@ -108,10 +108,10 @@ async fn beside(world: &World, args: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_without_its_pages() {
+async fn a_standby_never_has_a_top_record_without_its_pages() {
     const PAGES: u64 = 150;
     let [east, west] = sites().await;
-    let table = east.table("t", json!({"replication": {"factor": 1}, "literalKeys": true})).await;
+    let table = east.table("t", json!({"replication": {"factor": 1}})).await;
     let page = |generation: u64, id: u64| Key::new("jobs", format!("\x03{generation}/{id:03}"));
     // As a proxy stores a list: the top record names the pages, and a write replaces all of them.
     let write_list = async |generation: u64| {
@@ -126,10 +126,8 @@ async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_withou
         assert!(table.write(batch).await.expect("written").is_applied());
     };
     beside(&east, &["link", "add", "t", "--to", &west.dev.api, "--rate", "8Mi"]).await;
-    table.hold_splits().await.expect("held");
     write_list(1).await;
     await_equal(&[&east, &west], "t").await;
-    until("the standby holds its splits", || west.dev.run(&["status"]).text().contains("splits are on hold"));
 
     // A restart empties the history, so the standby catches up in slices.
     beside(&west, &["link", "pause", "t"]).await;
@@ -138,7 +136,6 @@ async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_withou
     let _east = east.dev.restart(&east.dir.path().join("data"));
     beside(&west, &["link", "resume", "t"]).await;
     let standby = west.client.table("t").await.expect("a table").at_this_site();
-    assert!(!standby.hash_tags(), "the standby has the naming of the primary");
     let (began, mut generation) = (std::time::Instant::now(), 1);
     while generation == 1 {
         assert!(began.elapsed() < PATIENCE, "{}", link(&west, "t"));

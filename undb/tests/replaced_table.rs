@@ -15,7 +15,7 @@ async fn create(client: &Client, keys: &[&'static str]) {
     let options = TableOptions::new().replicas(1).changes(Duration::from_secs(3600));
     let table = must(client.create_table(NAME, options).await);
     for key in keys {
-        must(table.tagged().put(*key, "value").await);
+        must(table.put(*key, "value").await);
     }
 }
 
@@ -31,11 +31,9 @@ async fn begin(client: Client, lock_key: &'static str) -> impl Future<Output = (
     let table: Table = eventually("the table", async || open(&client).await).await;
     let (old_id, mut scans) = (table.id(), Vec::new());
     for options in [ScanOptions::prefix("k"), ScanOptions::prefix("k").reverse()] {
-        for table in [table.clone(), table.tagged()] {
-            let mut scan = must(table.scan(options.clone().page_len(1)));
-            must(scan.next_page().await).expect("a page");
-            scans.push((table, options.clone().resume(scan.cursor().expect("more records")), scan));
-        }
+        let mut scan = must(table.scan(options.clone().page_len(1)));
+        must(scan.next_page().await).expect("a page");
+        scans.push((table.clone(), options.resume(scan.cursor().expect("more records")), scan));
     }
     let mut changes = must(table.changes(Span::All, ChangesFrom::Now).await);
     let (_, check) = must(table.get_checked(["absent"]).await).remove(0);
@@ -51,7 +49,7 @@ async fn begin(client: Client, lock_key: &'static str) -> impl Future<Output = (
         for (old, resumed, mut scan) in scans {
             assert_gone(scan.next_page().await);
             assert_gone(must(old.scan(resumed.clone())).next_page().await);
-            assert_gone(must(new.tagged().scan(resumed)).next_page().await);
+            assert_gone(must(new.scan(resumed)).next_page().await);
         }
         // A range delete by keys sends these writes after it has scanned a page.
         assert_gone(new.pinned_to(old_id).mutate_many([Mutation::delete("k9")]).await.remove(0));

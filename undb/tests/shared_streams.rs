@@ -383,13 +383,8 @@ async fn a_gateway_serves_a_fleet_of_watchers_and_limits_only_wide_ones() {
     let refused = http(&world.dev.http, "GET /v1/tables/wide/changes?follow=false", "").await;
     let refusal = refused.expect_err("one too many").to_string();
     assert!(refusal.contains("32 change streams that read many shards"), "{refusal}");
-    let narrow = (0..2 * WIDE_MAX).map(|_| {
-        http(
-            &world.dev.http,
-            "GET /v1/tables/t/changes?prefix=k00007&tagged=none&from=start&follow=false",
-            "",
-        )
-    });
+    let narrow = (0..2 * WIDE_MAX)
+        .map(|_| http(&world.dev.http, "GET /v1/tables/t/changes?prefix=k00007&from=start&follow=false", ""));
     for lines in try_join_all(narrow).await.expect("served") {
         let changes: Vec<_> = lines.lines().filter(|line| line.contains("\"put\"")).collect();
         assert!(changes.iter().all(|line| line.contains("\"k00007\"")), "{lines}");

@@ -32,17 +32,11 @@ async fn the_sdk_leaves_the_values_of_redis_clients_intact() {
     let redis = must(RedisClient::connect(&dev.resp, "shop").await);
 
     for table in [&table, &through_gateway] {
-        a_range_delete_spares_keys_whose_tag_alone_matches(table, &redis).await;
+        a_range_delete_selects_keys_by_their_names(table, &redis).await;
     }
     for handle in [&table, &through_gateway] {
         for name in ["cart", "wish:{x}"] {
-            an_old_hash_changes_only_as_a_whole(
-                &handle.tagged(),
-                &table.tagged().reading_raw(),
-                name,
-                &redis,
-            )
-            .await;
+            an_old_hash_changes_only_as_a_whole(handle, &table.reading_raw(), name, &redis).await;
         }
     }
     for (client, table) in [(&direct, &table), (&client, &through_gateway)] {
@@ -170,7 +164,6 @@ async fn a_collection_has_a_type_but_no_value(client: &Client, table: &Table, re
     let scans = [
         scan(table, options()).await,
         scan(table, options().page_len(2)).await,
-        scan(&table.tagged(), options()).await,
         must(must(snapshot.table(table)).scan(options())).into_stream().try_collect().await,
         client.transact(|tx: Transaction| async move { tx.scan(table, options(), 100).await }).await,
     ];
@@ -349,13 +342,13 @@ async fn the_gateway_scans_paged_strings(table: &Table, redis: &RedisClient) {
     let lengths = async |options| -> Vec<usize> {
         must(scan(table, options).await).iter().map(|(_, record)| record.value.len()).collect()
     };
-    assert_eq!(lengths(ScanOptions::prefix("paged")).await, [40_003, 1_100_003, 4]);
-    assert_eq!(lengths(ScanOptions::prefix("paged").reverse()).await, [4, 1_100_003, 40_003]);
+    assert_eq!(lengths(ScanOptions::prefix("paged")).await, [40_003, 1_100_003, 4, 40_003]);
+    assert_eq!(lengths(ScanOptions::prefix("paged").reverse()).await, [40_003, 4, 1_100_003, 40_003]);
 }
 
 /// Returns the visible names of all records, sorted.
 async fn names(table: &Table) -> Vec<String> {
-    let (mut scan, mut names) = (must(table.tagged().scan(ScanOptions::all())), Vec::new());
+    let (mut scan, mut names) = (must(table.scan(ScanOptions::all())), Vec::new());
     while let Some((name, _)) = must(scan.next().await) {
         names.push(String::from_utf8_lossy(&name.hash).into_owned());
     }
@@ -363,9 +356,10 @@ async fn names(table: &Table) -> Vec<String> {
     names
 }
 
-async fn a_range_delete_spares_keys_whose_tag_alone_matches(table: &Table, redis: &RedisClient) {
+async fn a_range_delete_selects_keys_by_their_names(table: &Table, redis: &RedisClient) {
     const ALL: [&str; 5] = ["invoice:{user:42}", "user:42", "user:7", "user:{42}:cart", "user:{user:9}"];
-    let (in_range, one_key) = (&["user:42", "user:7", "user:{user:9}"][..], &["user:42"][..]);
+    let (in_range, one_key) =
+        (&["user:42", "user:7", "user:{42}:cart", "user:{user:9}"][..], &["user:42"][..]);
     for (span, deleted) in [
         (Span::Prefix("user:".into()), in_range),
         (Span::Between("u".into(), Some("v".into())), in_range),
@@ -380,24 +374,21 @@ async fn a_range_delete_spares_keys_whose_tag_alone_matches(table: &Table, redis
     }
 
     must(redis.run(&format!("MSET {} 1", ALL.join(" 1 "))).await);
-    for handle in [table, &table.tagged()] {
-        let refusals = [
-            handle.delete_prefix("").await,
-            handle.delete_range(Span::Prefix("".into())).await,
-            handle.delete_range(Span::Between("".into(), None)).await,
-        ];
-        assert_eq!(
-            refusals.map(|result| result.map_err(|error| error.code())),
-            [Err(ErrorCode::InvalidArgument); 3]
-        );
-    }
-    assert_eq!(must(table.tagged().delete_prefix("user:").await), 4);
+    let refusals = [
+        table.delete_prefix("").await,
+        table.delete_range(Span::Prefix("".into())).await,
+        table.delete_range(Span::Between("".into(), None)).await,
+    ];
+    assert_eq!(
+        refusals.map(|result| result.map_err(|error| error.code())),
+        [Err(ErrorCode::InvalidArgument); 3]
+    );
+    assert_eq!(must(table.delete_prefix("user:").await), 4);
     assert_eq!(names(table).await, ["invoice:{user:42}"]);
 }
 
 async fn a_get_of_a_paged_string_is_refused(client: &Client, table: &Table, redis: &RedisClient) {
-    let tagged = table.tagged();
-    for (table, name) in [(table, "paged"), (&tagged, "paged:{7}")] {
+    for name in ["paged", "paged:{7}"] {
         must(redis.run(&format!("SET {name} {}", "x".repeat(40_000))).await);
         must(redis.run(&format!("SETRANGE {name} 40000 end")).await);
         let get_in_transaction = |scans_first: bool| {
@@ -433,7 +424,7 @@ async fn a_get_of_a_paged_string_is_refused(client: &Client, table: &Table, redi
         assert_eq!(must(table.meta(name).await).expect("a record").kind, 9);
     }
 
-    assert_wrong_kind(scan(&tagged, ScanOptions::prefix("paged:")).await);
+    assert_wrong_kind(scan(table, ScanOptions::prefix("paged:")).await);
     must(table.put_with("own", "an application's value", PutOptions::new().kind(9)).await);
     assert_eq!(must(table.get("own").await).expect("a record").value, "an application's value");
 }

@@ -158,7 +158,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(TB, "spec.storeCluster", "self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')", "must be a StoreCluster name: 1 to 40 characters from a-z, 0-9 and -"),
     rule(TB, "spec.replication.factor", "self in [1, 3, 5, 7]", "use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number below it)"),
     rule(TB, "spec.replication", "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)", "use a value from 1 to factor, or omit the field for a majority").field(".minAvailable"),
-    rule(TB, "spec.partitioning", "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (has(self.shards) ? self.shards : 8) == (has(oldSelf.shards) ? oldSelf.shards : 8)", "the partitioning of a Table cannot be changed; create another Table and import into it"),
+    rule(TB, "spec.partitioning", "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (!has(self.shards) || !has(oldSelf.shards) || self.shards == oldSelf.shards)", "the partitioning of a Table cannot be changed; create another Table and import into it"),
     rule(TB, "spec.partitioning", "self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0", "splitKeys applies only to range partitioning; set shards, or type: range").field(".splitKeys"),
     rule(TB, "spec.partitioning", "self.type != 'range' || !has(self.shards)", "shards applies only to hash partitioning; set splitKeys, or type: hash").field(".shards"),
     rule(TB, "spec.partitioning.splitKeys", "self.isSorted()", "the keys are not in byte order; sort them"),

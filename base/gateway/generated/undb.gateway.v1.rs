@@ -265,7 +265,7 @@ pub struct DescribeResponse {
     pub ordered: bool,
     #[prost(uint32, tag = "6")]
     pub shards: u32,
-    /// Redis and HTTP keys that have a hash tag are stored under that tag.
+    /// Redis and HTTP still store keys under their hash tags, because an upgrade from version 0.1.2 is not finalized.
     #[prost(bool, tag = "7")]
     pub hash_tags: bool,
     /// Several sites take writes.
@@ -828,7 +828,7 @@ pub struct TableSettings {
     /// Spreads the keys by their hash instead of keeping them in order.
     #[prost(bool, tag = "1")]
     pub hashed: bool,
-    /// Makes it a hash table with this many shards. The default is 8.
+    /// Makes it a hash table that begins with this many shards. The default is 1.
     #[prost(uint32, optional, tag = "2")]
     pub shards: ::core::option::Option<u32>,
     /// The keys at which the shards of a range table begin, in ascending order.
@@ -849,7 +849,7 @@ pub struct TableSettings {
     /// Records the table's changes, and keeps them for this long, which must be at least an hour.
     #[prost(uint64, optional, tag = "8")]
     pub change_retention_seconds: ::core::option::Option<u64>,
-    /// Stores every key under its own name, so that all clients address the same records.
+    /// Stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is finalized.
     #[prost(bool, tag = "9")]
     pub literal_keys: bool,
 }
@@ -1278,7 +1278,7 @@ pub mod gateway_client {
                 .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "SetExpiry"));
             self.inner.unary(req, path, codec).await
         }
-        /// Applies up to 1,000 mutations atomically. Their keys must be in one shard, as those with the same `key` always are.
+        /// Applies up to 1,000 mutations atomically. Keys in several shards make the batch a transaction.
         pub async fn batch(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchRequest>,
@@ -1688,7 +1688,7 @@ pub mod gateway_server {
             &self,
             request: tonic::Request<super::SetExpiryRequest>,
         ) -> std::result::Result<tonic::Response<super::WriteResponse>, tonic::Status>;
-        /// Applies up to 1,000 mutations atomically. Their keys must be in one shard, as those with the same `key` always are.
+        /// Applies up to 1,000 mutations atomically. Keys in several shards make the batch a transaction.
         async fn batch(
             &self,
             request: tonic::Request<super::BatchRequest>,

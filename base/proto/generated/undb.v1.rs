@@ -476,6 +476,8 @@ pub struct Header {
     /// that handles those records itself. Unset means true.
     #[prost(bool, optional, tag = "140")]
     pub raw_records: ::core::option::Option<bool>,
+    #[prost(enumeration = "KeyAccess", tag = "141")]
+    pub key_access: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KvRequest {
@@ -1391,6 +1393,8 @@ pub struct TransactionPart {
     /// The turn that the client holds in this shard, or 0. The part ends it.
     #[prost(fixed64, tag = "6")]
     pub turn: u64,
+    #[prost(enumeration = "KeyAccess", tag = "7")]
+    pub key_access: i32,
 }
 /// Where a client believes a shard to be.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1810,6 +1814,39 @@ pub struct CommittedPart {
     pub receipt: u64,
     #[prost(uint64, tag = "3")]
     pub stamp: u64,
+}
+/// How a request may use the keys that earlier releases stored under a hash tag (docs/internals/conversions.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KeyAccess {
+    /// A shard refuses such keys once its table stores keys under their names.
+    Ordinary = 0,
+    /// The request waits until no ordinary request can change such keys in the shard.
+    Converter = 1,
+    /// The request is always served. This is for tools that copy records.
+    Stored = 2,
+}
+impl KeyAccess {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Ordinary => "KEY_ACCESS_ORDINARY",
+            Self::Converter => "KEY_ACCESS_CONVERTER",
+            Self::Stored => "KEY_ACCESS_STORED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "KEY_ACCESS_ORDINARY" => Some(Self::Ordinary),
+            "KEY_ACCESS_CONVERTER" => Some(Self::Converter),
+            "KEY_ACCESS_STORED" => Some(Self::Stored),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3686,6 +3723,9 @@ pub struct SetOptionsRequest {
     /// As in TableRecord.
     #[prost(uint64, tag = "70")]
     pub version_floor: u64,
+    /// As in TableFormat. A shard never removes the fence. Level 6.
+    #[prost(bool, tag = "71")]
+    pub has_key_fence: bool,
 }
 /// The options that a shard has applied. Restored metadata recovers them from here.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4011,6 +4051,9 @@ pub struct ShardLoad {
     /// the hot key is slowed to this; 0: it is not
     #[prost(uint64, tag = "11")]
     pub hot_key_limit_per_s: u64,
+    /// The mean number of requests in progress, rounded down to a power of two. It is 0 if they do not wait.
+    #[prost(uint32, tag = "12")]
+    pub queue_len: u32,
 }
 /// Of a whole table. 0: no bound.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5971,6 +6014,15 @@ pub struct TableFormat {
     /// Why the last sweep has left a record unconverted.
     #[prost(string, tag = "6")]
     pub last_problem: ::prost::alloc::string::String,
+    /// The shards refuse ordinary requests for keys that are stored under a hash tag.
+    #[prost(bool, tag = "7")]
+    pub has_key_fence: bool,
+    /// The revision at which the table's tagged records last began to be moved.
+    #[prost(uint64, tag = "8")]
+    pub key_conversion: u64,
+    /// The last survey has found none.
+    #[prost(bool, tag = "9")]
+    pub lacks_tagged_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SweepProgress {
@@ -5995,7 +6047,7 @@ pub struct SweepProgress {
 pub struct ConversionStep {
     #[prost(uint64, tag = "1")]
     pub table_id: u64,
-    #[prost(oneof = "conversion_step::Step", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "conversion_step::Step", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub step: ::core::option::Option<conversion_step::Step>,
 }
 /// Nested message and enum types in `ConversionStep`.
@@ -6019,6 +6071,15 @@ pub mod conversion_step {
         Advance(super::SweepProgress),
         #[prost(message, tag = "7")]
         Finish(super::SweepProgress),
+        /// A survey has ended. The value is true if it has found no tagged record.
+        #[prost(bool, tag = "8")]
+        Surveyed(bool),
+        /// A restore is about to load tagged records.
+        #[prost(message, tag = "9")]
+        RestoreTags(super::Empty),
+        /// This site has received all moves of tagged records from its primary site.
+        #[prost(message, tag = "10")]
+        FollowPrimary(super::Empty),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6037,6 +6098,9 @@ pub struct ConversionResponse {
     pub table_id: u64,
     #[prost(message, optional, tag = "4")]
     pub format: ::core::option::Option<TableFormat>,
+    /// As in TableRoute.
+    #[prost(uint64, tag = "5")]
+    pub key_conversion: u64,
 }
 /// Generated client implementations.
 pub mod conversions_client {
@@ -6701,6 +6765,52 @@ pub struct PutRouterGroup {
     #[prost(bool, tag = "2")]
     pub delete: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyRequest {
+    /// A random ID of the proxy.
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    /// The table that it was given, or 0.
+    #[prost(uint64, tag = "2")]
+    pub table_id: u64,
+    /// Without it, the proxy is still reading that table, and gets no other.
+    #[prost(message, optional, tag = "3")]
+    pub result: ::core::option::Option<SurveyResult>,
+}
+/// What a table has stored under hash tags.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyResult {
+    #[prost(uint64, tag = "1")]
+    pub tagged_records: u64,
+    /// The number of names with two different values.
+    #[prost(uint64, tag = "2")]
+    pub conflict_count: u64,
+    /// The first of those names.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub conflicts: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The prefixes that match the tag of some key, but not its name.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub tag_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Why the table could not be read.
+    #[prost(string, tag = "5")]
+    pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SurveyResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// Empty if no table needs a survey now.
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub table_id: u64,
+    /// Those that policies grant on the table.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The proxy should ask again soon.
+    #[prost(bool, tag = "5")]
+    pub expects_more: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProcessReport {
     /// Empty if the process does not know it.
@@ -7058,6 +7168,25 @@ pub mod health_client {
             req.extensions_mut().insert(GrpcMethod::new("undb.v1.Health", "Report"));
             self.inner.unary(req, path, codec).await
         }
+        /// A proxy reports on the survey of one table, and is given the next table (docs/internals/conversions.md).
+        pub async fn survey(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SurveyRequest>,
+        ) -> std::result::Result<tonic::Response<super::SurveyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/undb.v1.Health/Survey");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("undb.v1.Health", "Survey"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7082,6 +7211,11 @@ pub mod health_server {
             tonic::Response<super::ProcessReportResponse>,
             tonic::Status,
         >;
+        /// A proxy reports on the survey of one table, and is given the next table (docs/internals/conversions.md).
+        async fn survey(
+            &self,
+            request: tonic::Request<super::SurveyRequest>,
+        ) -> std::result::Result<tonic::Response<super::SurveyResponse>, tonic::Status>;
     }
     /// Served by cluster control, and by access, which forwards to the holder of the control lease.
     #[derive(Debug)]
@@ -7188,6 +7322,49 @@ pub mod health_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.v1.Health/Survey" => {
+                    #[allow(non_camel_case_types)]
+                    struct SurveySvc<T: Health>(pub Arc<T>);
+                    impl<T: Health> tonic::server::UnaryService<super::SurveyRequest>
+                    for SurveySvc<T> {
+                        type Response = super::SurveyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SurveyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Health>::survey(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SurveySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8088,9 +8265,6 @@ pub struct SiteState {
     /// No shard serves as the primary in `link.term`, and none has a write of its own after these positions. Only if it was asked for.
     #[prost(message, optional, tag = "7")]
     pub seal: ::core::option::Option<ChangePositions>,
-    /// As in TableRoute. The other sites then hold their splits too.
-    #[prost(bool, tag = "8")]
-    pub splits_blocked: bool,
     /// The encoded undb_types::LinkMarks of the whole table, if they were asked for.
     #[prost(bytes = "bytes", tag = "9")]
     pub marks: ::prost::bytes::Bytes,
@@ -8106,6 +8280,12 @@ pub struct SiteState {
     /// As in LinkedTable. Version 0.1.2 sends 0.
     #[prost(uint32, tag = "13")]
     pub cluster_level: u32,
+    /// As in TableRoute.
+    #[prost(uint32, tag = "14")]
+    pub format_level: u32,
+    /// The route has a `key_conversion`.
+    #[prost(bool, tag = "15")]
+    pub is_converting_keys: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GreetRequest {
@@ -9267,7 +9447,7 @@ pub struct TableRoute {
     /// served from the last good copy while the sources are away
     #[prost(bool, tag = "8")]
     pub stale: bool,
-    /// as in TableRecord
+    /// Proxies still store a key with a hash tag under that tag.
     #[prost(bool, tag = "9")]
     pub hash_tags: bool,
     /// The table records its changes, or its shards are about to.
@@ -9276,10 +9456,10 @@ pub struct TableRoute {
     /// Without the fence. Unset: the table is not linked.
     #[prost(message, optional, tag = "11")]
     pub link: ::core::option::Option<LinkRole>,
-    /// A hold is recorded and has taken effect, so clients need not call Splits.Hold.
+    /// Always true. Without it, the proxies of version 0.1.2 would ask for a hold during an upgrade.
     #[prost(bool, tag = "12")]
     pub has_split_hold: bool,
-    /// The table does not split automatically, because of a hold or its spec.
+    /// The table does not split automatically.
     #[prost(bool, tag = "13")]
     pub splits_blocked: bool,
     /// These two are `level` and `converted_level` of the table's TableFormat.
@@ -9287,6 +9467,12 @@ pub struct TableRoute {
     pub format_level: u32,
     #[prost(uint32, tag = "15")]
     pub converted_level: u32,
+    /// Unless it is 0, tagged records are being moved to their names. A restore changes the number.
+    #[prost(uint64, tag = "16")]
+    pub key_conversion: u64,
+    /// The table had some, so scans must wait for that conversion. It stays set afterwards.
+    #[prost(bool, tag = "17")]
+    pub expects_tagged_keys: bool,
 }
 /// A user comes in with its ticket for the table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9898,7 +10084,7 @@ pub mod router_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// The request of Splits.Hold, and the metadata command.
+/// A metadata command that earlier releases have written to the log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldSplitsRequest {
     #[prost(uint64, tag = "1")]
@@ -9906,11 +10092,6 @@ pub struct HoldSplitsRequest {
     /// The name that the table with this id must have.
     #[prost(string, tag = "2")]
     pub table: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HoldSplitsResponse {
-    #[prost(message, optional, tag = "1")]
-    pub error: ::core::option::Option<Error>,
 }
 /// The value of a Table's spec.splitPolicy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -9940,308 +10121,6 @@ impl SplitPolicy {
             "SPLIT_POLICY_ALWAYS" => Some(Self::Always),
             _ => None,
         }
-    }
-}
-/// Generated client implementations.
-pub mod splits_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Served at the access addresses, to clients with a cluster token and to users with any right on the table.
-    #[derive(Debug, Clone)]
-    pub struct SplitsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl SplitsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> SplitsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SplitsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SplitsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Records that an application relies on keys staying in one shard. It succeeds once the hold is durable and no automatic
-        /// split of the table is under way. Repeating the call has no further effect.
-        pub async fn hold(
-            &mut self,
-            request: impl tonic::IntoRequest<super::HoldSplitsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HoldSplitsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/undb.v1.Splits/Hold");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("undb.v1.Splits", "Hold"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod splits_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SplitsServer.
-    #[async_trait]
-    pub trait Splits: std::marker::Send + std::marker::Sync + 'static {
-        /// Records that an application relies on keys staying in one shard. It succeeds once the hold is durable and no automatic
-        /// split of the table is under way. Repeating the call has no further effect.
-        async fn hold(
-            &self,
-            request: tonic::Request<super::HoldSplitsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HoldSplitsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Served at the access addresses, to clients with a cluster token and to users with any right on the table.
-    #[derive(Debug)]
-    pub struct SplitsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> SplitsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SplitsServer<T>
-    where
-        T: Splits,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/undb.v1.Splits/Hold" => {
-                    #[allow(non_camel_case_types)]
-                    struct HoldSvc<T: Splits>(pub Arc<T>);
-                    impl<T: Splits> tonic::server::UnaryService<super::HoldSplitsRequest>
-                    for HoldSvc<T> {
-                        type Response = super::HoldSplitsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HoldSplitsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Splits>::hold(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HoldSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for SplitsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "undb.v1.Splits";
-    impl<T> tonic::server::NamedService for SplitsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// What a control process last saw of metadata.
@@ -10378,7 +10257,7 @@ pub struct TableRecord {
     pub options_revision: u64,
     #[prost(message, optional, tag = "53")]
     pub link: ::core::option::Option<LinkRecord>,
-    /// An application relies on keys staying in one shard. It is never cleared.
+    /// Clients of an earlier release have relied on keys staying in one shard.
     #[prost(bool, tag = "54")]
     pub has_split_hold: bool,
     #[prost(enumeration = "SplitPolicy", tag = "55")]
@@ -14478,6 +14357,9 @@ pub struct ReshapeShardRequest {
     /// the first of the right half; none: the middle of its bytes
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub hash_key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// In a hash table, the first hash of the right half. It replaces `hash_key`.
+    #[prost(fixed64, optional, tag = "4")]
+    pub hash: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReshapeShardResponse {

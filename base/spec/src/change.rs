@@ -184,10 +184,10 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
         new.replication.min_available(),
     );
     let layout = |spec: &TableSpec| {
-        // Left out or written, the default number of shards is the same layout: no reason to refuse the file.
+        // An omitted number of shards matches any existing table.
         let mut partitioning = spec.partitioning.clone();
         partitioning.shards = partitioning.shards.or(match partitioning.kind {
-            crate::PartitioningType::Hash => Some(partitioning.shard_count()),
+            crate::PartitioningType::Hash => Some(old.partitioning.shard_count()),
             crate::PartitioningType::Range => None,
         });
         serde_json::to_string(&partitioning).unwrap_or_default()

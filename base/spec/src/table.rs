@@ -47,9 +47,8 @@ pub struct TableSpec {
     /// How keys are distributed across shards. Immutable.
     #[serde(default)]
     pub partitioning: PartitioningSpec,
-    /// Stores every key under its own name, so that all clients address the same records. Otherwise Redis and HTTP
-    /// store a key with a `{hash tag}` under that tag. Immutable. Default: false for a new table; an existing table keeps
-    /// its naming.
+    /// Has no effect, except that it stores keys with a `{hash tag}` under their names in a table that is created
+    /// before an upgrade from version 0.1.2 is finalized. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub literal_keys: Option<bool>,
     /// TTL of records that set none of their own. 0 means that they never expire.
@@ -112,12 +111,12 @@ impl TableSpec {
 /// When the shards of a table split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SplitPolicy {
-    /// Automatically, unless an application relies on keys staying in one shard.
+    /// Automatically, unless a batch of version 0.1.2 or earlier has relied on keys staying in one shard.
     #[default]
     UnlessHeld,
     /// Neither automatically nor manually.
     Never,
-    /// Automatically, even if an application relies on keys staying in one shard.
+    /// Automatically.
     Always,
 }
 
@@ -177,7 +176,8 @@ pub struct PartitioningSpec {
     /// For `range`, the hash keys at which shards begin, in ascending order. Default: one shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub split_keys: Vec<String>,
-    /// For `hash`, the number of equal shards, 1 to 1024. Default: 8.
+    /// For `hash`, the initial number of equal shards, 1 to 1024. Default: 1 for a new table, or 8 if it cannot split. An
+    /// existing table keeps its number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u32>,
 }
@@ -195,6 +195,8 @@ pub enum PartitioningType {
 
 impl PartitioningSpec {
     /// Shards that the table starts with.
+    ///
+    /// A stored spec omits `shards` only if its table began with eight.
     pub fn shard_count(&self) -> u32 {
         match self.kind {
             PartitioningType::Range => {

@@ -92,7 +92,12 @@ impl Target for UndbTarget {
 }
 
 /// Makes a hash table of so many shards, or finds it, and waits until each has a leader.
-pub fn make_table<'a>(admin: &'a Admin, name: &'a str, shards: u32) -> BoxFuture<'a, Result<(), Error>> {
+pub fn make_table<'a>(
+    admin: &'a Admin,
+    name: &'a str,
+    shards: impl Into<Option<u32>>,
+) -> BoxFuture<'a, Result<(), Error>> {
+    let shards = shards.into();
     Box::pin(async move {
         let object = serde_json::json!({
             "apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name},

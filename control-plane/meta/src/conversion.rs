@@ -13,7 +13,7 @@ use undb_types::{FORMAT_LEVEL, LinkRole};
 /// What a table's conversion needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The step `begin`, which anybody may take.
+    /// The step `begin`, which cluster control takes.
     Begin,
     /// The step `begin` or `allow_sweep`, which its link process takes.
     Link,
@@ -31,8 +31,7 @@ pub fn unconverted(state: &State) -> impl Iterator<Item = (&v1::TableRecord, Nee
 
 fn need_of(table: &v1::TableRecord) -> Option<Need> {
     let is_idle = table.state() == TableState::TableReady && restore_fence(table) == 0;
-    let role = table.link.as_ref().and_then(|link| link.role).unwrap_or_default();
-    if is_converted(table) || !is_idle || !LinkRole::from(role).access.is_primary() {
+    if is_converted(table) || !is_idle || !is_primary(table) {
         return None;
     }
     Some(match table.format.as_ref().filter(|format| format.level >= FORMAT_LEVEL) {
@@ -43,6 +42,20 @@ fn need_of(table: &v1::TableRecord) -> Option<Need> {
         Some(_) => Need::AllowSweep,
         None => Need::Begin,
     })
+}
+
+/// Returns true while proxies store the table's keys under their hash tags.
+pub fn uses_hash_tags(table: &v1::TableRecord) -> bool {
+    table.hash_tags && key_conversion(table).is_none()
+}
+
+/// Returns the table's format while its tagged records are being moved to their names.
+pub fn key_conversion(table: &v1::TableRecord) -> Option<&TableFormat> {
+    table.format.as_ref().filter(|format| table.hash_tags && format.has_key_fence)
+}
+
+pub(crate) fn is_primary(table: &v1::TableRecord) -> bool {
+    LinkRole::from(table.link.as_ref().and_then(|link| link.role).unwrap_or_default()).access.is_primary()
 }
 
 pub(crate) fn is_converted(table: &v1::TableRecord) -> bool {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use undb_meta::plan::{Action, Observations, Task, first_shards, plan, plan_and_waits};
-use undb_meta::splits::hold_is_in_effect;
 use undb_meta::{State, is_reshaping};
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
@@ -147,6 +146,31 @@ fn a_busy_shard_is_split_at_the_median_of_its_load_once_it_has_rested() {
 }
 
 #[test]
+fn a_saturated_first_shard_splits_promptly_only_if_other_stores_can_take_a_part() {
+    for (stores, queue_len, seconds, splits) in
+        [(6, 40, 30, true), (6, 40, 5, false), (6, 3, 30, false), (3, 40, 30, false)]
+    {
+        let mut run = cluster(1, stores);
+        run.settle(seconds);
+        let load =
+            v1::ShardLoad { writes_per_s: 2000, queue_len, median_key: "m".into(), ..Default::default() };
+        for store_id in run.world.stores.keys() {
+            let mut reports = run.world.reports(*store_id);
+            reports.iter_mut().for_each(|report| report.load = Some(load.clone()));
+            run.seen.note_report(*store_id, run.now_ms, run.settings.disconnected_ms, reports);
+        }
+        let is_split = |task: &Task| {
+            matches!(&task.action, Action::Reshape(v1::ReshapeShard { step: Some(Step::BeginSplit(_)), .. }))
+        };
+        assert_eq!(
+            tasks(&run).iter().any(is_split),
+            splits,
+            "{stores} stores, a queue of {queue_len}, {seconds} s"
+        );
+    }
+}
+
+#[test]
 fn a_shard_that_lacks_a_replica_is_not_split_and_says_so() {
     let mut run = cluster(1, 3);
     let away = *run.world.stores.keys().last().expect("three");
@@ -198,11 +222,11 @@ fn a_held_table_splits_only_manually_until_its_policy_overrides_the_hold() {
     run.copy_bytes = 1000;
     run.settle(20);
     assert_eq!(ids(&run).len(), 4);
-    assert!(table(&run).has_split_hold, "no change of the spec clears a hold");
+    assert!(!table(&run).has_split_hold, "the policy Always ends a hold");
 }
 
 #[test]
-fn a_hold_takes_effect_only_when_the_split_that_it_overtook_has_ended() {
+fn a_hold_aborts_a_split_that_no_leader_has_applied() {
     let mut outcomes = std::collections::BTreeSet::new();
     for rounds in 0..6 {
         let mut run = cluster(1, 3);
@@ -210,10 +234,7 @@ fn a_hold_takes_effect_only_when_the_split_that_it_overtook_has_ended() {
         begin(&mut run, first, Step::BeginSplit("m".into()), false).expect("at rest");
         (0..rounds).for_each(|_| run.round(0));
         hold(&mut run, table_id).expect("recorded");
-        let is_in_effect = |run: &Run| hold_is_in_effect(&table(run), run.state.shards_of_table(table_id));
-        assert_eq!(is_in_effect(&run), !run.state.shards().any(is_reshaping));
         assert_over(&mut run, 1);
-        assert!(is_in_effect(&run));
         assert!(rounds > 0 || ids(&run).len() == 1, "a split that no leader has applied is aborted");
         outcomes.insert(ids(&run).len());
     }

@@ -226,6 +226,7 @@ impl Reporter {
 #[tonic::async_trait]
 pub(crate) trait ReportSink: Send + Sync + 'static {
     async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse;
+    async fn survey(&self, request: v1::SurveyRequest) -> Result<v1::SurveyResponse, v1::Error>;
 }
 
 /// Adds the Health service.
@@ -254,5 +255,16 @@ impl<S: ReportSink> Health for Authorized<S> {
             self.admin.clone().call(Request::from_parts(metadata, extensions, ()))?;
         }
         Ok(tonic::Response::new(self.sink.accept(report).await))
+    }
+
+    async fn survey(
+        &self,
+        request: Request<v1::SurveyRequest>,
+    ) -> Result<tonic::Response<v1::SurveyResponse>, Status> {
+        if Caller::of(&request)?.user().is_some() {
+            return Err(Status::permission_denied("surveying a table requires a cluster token"));
+        }
+        let failed = |error| v1::SurveyResponse { error: Some(error), ..Default::default() };
+        Ok(tonic::Response::new(self.sink.survey(request.into_inner()).await.unwrap_or_else(failed)))
     }
 }

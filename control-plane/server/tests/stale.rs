@@ -57,7 +57,8 @@ async fn a_heartbeat_from_before_a_merge_is_counted_as_stale_by_the_next_control
         if !two.iter().all(is_led) {
             return Err("no leaders yet".into());
         }
-        let request = v1::ReshapeShardRequest { shard_id: two[1].shard_id, merge: true, hash_key: None };
+        let request =
+            v1::ReshapeShardRequest { shard_id: two[1].shard_id, merge: true, ..Default::default() };
         let answer = admin(&running).reshape_shard(request).await.map_err(|e| e.to_string())?.into_inner();
         answer.error.map_or(Ok(old), |error| Err(error.message))
     })

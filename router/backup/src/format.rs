@@ -93,6 +93,9 @@ pub struct TableHead {
     /// The table was on encrypted stores. Older releases never set this.
     #[prost(bool, tag = "6")]
     pub is_encrypted: bool,
+    /// The table could have keys under hash tags when the backup began, although it may have been converted since.
+    #[prost(bool, tag = "7")]
+    pub had_hash_tags: bool,
 }
 
 /// `ID/done`: a backup has ended, and the tables that it has are whole.
@@ -138,7 +141,7 @@ pub struct TableDone {
     /// Of all its parts.
     #[prost(message, required, tag = "3")]
     pub size: Size,
-    /// False if the table had literal keys. Its spec may not say so.
+    /// The backup can have keys under hash tags.
     #[prost(bool, tag = "4")]
     pub hash_tags: bool,
     /// A restore to a later time needs the changes from this time on. It is 0 if the table did not record its changes.

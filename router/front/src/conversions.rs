@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use undb_proto::v1::conversion_step::Step;
 use undb_proto::v1::{ConversionResponse, SweepProgress};
+use undb_sdk::hash_tags::{describe_conflicts, named};
 use undb_sdk::{Client, Key, Record, ScanOptions, Table};
 
 const CLAIM_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,12 +32,16 @@ pub struct Converted {
 /// Converts what a page of a scan shows. The records have no values, and converting a page again must do no harm.
 pub type Converter = Box<dyn Fn(Table, Vec<(Key, Record)>) -> BoxFuture<'static, Converted> + Send + Sync>;
 
-/// Runs for as long as the process does. The client must have a token of the cluster.
+/// Surveys and sweeps tables for as long as the process runs. The client must have a token of the cluster.
 pub async fn convert_tables(client: Client, converter: Converter) {
     let process = rand::random();
+    tokio::join!(crate::surveys::survey_tables(&client, process), sweep_tables(&client, process, &converter));
+}
+
+async fn sweep_tables(client: &Client, process: u64, converter: &Converter) {
     loop {
         let swept = match client.claim_conversion(process).await {
-            Ok(Some(claim)) => sweep(&client, &converter, claim).await.map(|()| true),
+            Ok(Some(claim)) => sweep(client, converter, claim).await.map(|()| true),
             other => other.map(|_| false),
         };
         if !swept
@@ -51,7 +56,8 @@ pub async fn convert_tables(client: Client, converter: Converter) {
 async fn sweep(client: &Client, converter: &Converter, claim: ConversionResponse) -> undb_sdk::Result<()> {
     let table = client.table(&claim.table).await?.reading_raw().at_this_site().pinned();
     let format = claim.format.unwrap_or_default();
-    if table.id() != claim.table_id || table.format_level() < format.level {
+    let has_same_conversion = table.key_conversion().unwrap_or(0) == claim.key_conversion;
+    if table.id() != claim.table_id || table.format_level() < format.level || !has_same_conversion {
         // The route is out of date. This process gets the same claim again.
         sleep(CLAIM_INTERVAL).await;
         return Ok(());
@@ -84,11 +90,28 @@ async fn convert_pages(
     converter: &Converter,
     progress: &Mutex<SweepProgress>,
 ) -> undb_sdk::Result<()> {
+    let moves_keys = table.key_conversion().is_some();
+    let stored = if moves_keys { table.for_converter() } else { table.clone() };
+    let mut conflicts = Vec::new();
     loop {
         let (began, from) = (Instant::now(), progress.lock().position.clone());
         let options = ScanOptions::all().keys_only().page_len(PAGE_LEN);
-        let mut scan = table.scan(if from.is_empty() { options } else { options.resume(from) })?;
-        let page = scan.next_page().await?.unwrap_or_default();
+        let mut scan = stored.scan(if from.is_empty() { options } else { options.resume(from) })?;
+        let mut page = scan.next_page().await?.unwrap_or_default();
+        if moves_keys {
+            let moved = table.move_page(&page).await?;
+            page.iter_mut().for_each(|(key, _)| *key = named(std::mem::take(key)));
+            page.retain(|(key, _)| !moved.conflicts.contains(&key.hash));
+            progress.lock().converted += (moved.names.len() - moved.conflicts.len()) as u64;
+            if !moved.conflicts.is_empty() {
+                conflicts.extend(moved.conflicts);
+                conflicts.dedup();
+                progress.lock().problem = format!(
+                    "it has {}",
+                    describe_conflicts(table.name(), conflicts.len() as u64, &conflicts)
+                );
+            }
+        }
         for attempt in 1..=ATTEMPTS_MAX {
             let Converted { count, problem } = converter(table.clone(), page.clone()).await;
             progress.lock().converted += count;

@@ -8,6 +8,7 @@ mod conversions;
 mod error;
 mod memory;
 mod sites;
+mod surveys;
 mod users;
 
 pub use conversions::{Converted, Converter, convert_tables};

@@ -31,6 +31,7 @@ mod ledger;
 mod load;
 mod naming;
 mod overwrite;
+mod presplit;
 mod reader;
 mod record;
 mod redis_values;
@@ -86,8 +87,8 @@ pub struct Args {
     /// Input format [default: from the file extension, or else from the content]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Store keys as they are, although Redis and HTTP clients then cannot read a key with a {hash tag}
-    #[arg(long, requires = "key")]
+    /// Store keys with a {hash tag} under their names even before an upgrade from version 0.1.2 is finalized
+    #[arg(long, requires = "key", hide = true)]
     literal_keys: bool,
     /// Time to live of the records that have no expiry time, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = duration, value_name = "TIME")]
@@ -214,6 +215,7 @@ async fn run(args: Args, cluster: undb_sdk::Options, table_name: &str) -> Outcom
         resume(plan, checkpoint)
     });
     let (source, start) = opening.await.map_err(Failure::internal)??;
+    presplit::split_for(&client.admin(), &table, &args.file).await;
     let findings = source.findings();
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
     let (imported_before, is_resumed) = (start.imported(), start.rows > 0);
@@ -307,8 +309,7 @@ fn report(
     findings.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     if let Some(tagged) = findings.tagged.sentence("key", "had a Redis hash tag") {
         output::note(format_args!(
-            "{tagged}; such keys are stored under their tag for Redis and HTTP clients. To read them by their \
-             name with the SDK, import with --literal-keys"
+            "{tagged}; the SDKs find such keys once the cluster's upgrade is finalized"
         ));
     }
     let imported = state.imported();

@@ -101,9 +101,8 @@ impl Peer {
         let (record, ours) = (state.link.take().unwrap_or_default(), &linked.record);
         let why = if state.partitioning != own.partitioning {
             "its table has another type of partitioning; create it anew with the same `spec.partitioning.type`"
-        } else if state.hash_tags != own.hash_tags && !linked.spec.ignore_hash_tags {
-            "only one of the two tables has literal keys, so proxies would not find keys with a {tag}; create it again with \
-             the same `spec.literalKeys`, or set spec.ignoreHashTags if there are no such keys"
+        } else if let Some(refusal) = crate::formats::other_key_form(linked, &own, &state, &record) {
+            refusal
         } else if record.is_active != ours.is_active {
             "its link has another spec.mode"
         } else if let Some(refusal) = unwanted_plaintext(linked, &state, &record) {

@@ -95,10 +95,6 @@ impl Remote {
         else {
             return Ok(());
         };
-        // The application may run here after a switchover. A new site hears this before its first copy.
-        if greeting.state.splits_blocked && !table.splits_blocked() {
-            table.hold_splits().await?;
-        }
         let seal = greeting.state.seal.take().and_then(|seal| seal.to_positions());
         if let Some(seal) =
             seal.filter(|seal| greeting.record.term == term && seal.range() == KeyRange::all())

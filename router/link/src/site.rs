@@ -139,7 +139,8 @@ impl Linked {
             now_ms: now_ms(),
             // A paused site must not look ready for a switchover.
             lag_ms: self.lag_ms().filter(|_| !self.spec.paused),
-            splits_blocked: table.splits_blocked(),
+            format_level: self.format.level,
+            is_converting_keys: table.key_conversion().is_some(),
             is_encrypted: self.is_encrypted,
             allows_unencrypted: self.spec.allow_unencrypted,
             cluster_level: self.format.cluster_level,
@@ -235,7 +236,7 @@ impl Site {
     pub async fn table(&self, linked: &Linked) -> Result<Table> {
         let table = self.client().await?.table(&linked.spec.table).await?;
         match table.id() == linked.table_id {
-            true => Ok(table.at_this_site()),
+            true => Ok(table.at_this_site().with_stored_keys()),
             false => Err(Error::Unreachable(format!("table {} has no current route yet", linked.spec.table))),
         }
     }

@@ -40,13 +40,6 @@ impl From<Error> for WriteError {
     }
 }
 
-/// Returns true if a batch works now, and would be refused after a split between its hash keys.
-fn relies_on_one_shard(table: &Table, mutations: &[Mutation]) -> bool {
-    let Some((first, rest)) = mutations.split_first() else { return false };
-    rest.iter().any(|other| other.key().hash != first.key().hash)
-        && rest.iter().all(|other| table.same_shard(first.key(), other.key()))
-}
-
 /// Applies a batch if the caller may write its keys.
 pub async fn write(
     shared: &Shared,
@@ -61,11 +54,6 @@ pub async fn write(
         mutations.iter().all(|one| pass.allows_hash_key(verb(one), &one.key().hash))
     });
     allowed.await.map_err(WriteError::Denied)?;
-    // A batch of checks needs only the right to read, which does not allow a hold.
-    let may_hold = who.user.is_none() || !mutations.iter().all(Mutation::is_check);
-    if may_hold && relies_on_one_shard(table, &mutations) {
-        who.hold_splits(table).await?;
-    }
     let once = match &key {
         Some(key) => Some((key, id_of(who, key, digest(mutations.iter().cloned().collect())?)?)),
         None => None,

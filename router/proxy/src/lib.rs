@@ -56,9 +56,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 #[cfg(test)]
 use undb_redis::semantics;
-use undb_redis::{
-    Failure, bus, collection, command, cursors, import, keyspace, layout, resp, room, selection, staged,
-};
+use undb_redis::{Failure, bus, collection, command, cursors, import, keyspace, layout, resp, room, staged};
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
 use undb_runtime::{Role, Shutdown, TaskFailure, Tasks, Tls, TokenCheck, Tokens, rpc};
@@ -160,13 +158,6 @@ pub fn start(
 fn opener(client: Client) -> server::Opener {
     Box::new(move |name| {
         let client = client.clone();
-        Box::pin(async move { Ok(keyspace_of(client.table(&name).await?.reading_raw())) })
+        Box::pin(async move { Ok(layout::keyspace_of(client.table(&name).await?.reading_raw())) })
     })
-}
-
-/// Returns a table with the key names of Redis and HTTP.
-fn keyspace_of(table: undb_sdk::Table) -> Arc<dyn keyspace::Keyspace> {
-    let has_tags = table.hash_tags();
-    let table: Arc<dyn keyspace::Keyspace> = Arc::new(table);
-    if has_tags { Arc::new(layout::Tagged(table)) } else { table }
 }

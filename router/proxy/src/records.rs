@@ -15,7 +15,7 @@ use undb_types::{VALUE_BYTES_MAX, redis_kind};
 /// Returns the name of a stored top record, and a context in which that name leads to the record.
 pub fn locate(shared: &Shared, table: &Table, top: &Key) -> (Context, Bytes) {
     let (name, table) = (named(top.clone()), Arc::new(table.reading_raw()) as Arc<dyn Keyspace>);
-    let keys = if placed(name.clone()) == *top { Arc::new(Tagged(table)) } else { table };
+    let keys = if placed(name.clone()) == *top { Arc::new(Tagged::new(table)) } else { table };
     (Context::new(shared, keys), name.hash)
 }
 

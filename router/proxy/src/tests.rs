@@ -42,7 +42,7 @@ impl Client {
     }
 
     fn of_new_proxy(token: Option<&str>, memory: Arc<Memory>, relays: Connector) -> Self {
-        let table: Arc<dyn Keyspace> = Arc::new(Tagged(memory.clone()));
+        let table: Arc<dyn Keyspace> = memory.clone();
         let second: Arc<dyn Keyspace> = Arc::new(Memory::default());
         let open = Box::new(move |name: String| {
             let found = match name.as_str() {
@@ -188,7 +188,7 @@ async fn strings_behave_as_in_redis() {
 
 #[test]
 fn a_common_tag_is_a_common_hash_key_unless_the_table_has_literal_keys() {
-    let (tagged, literal) = (Tagged(Arc::new(Memory::default())), Memory::default());
+    let (tagged, literal) = (Tagged::new(Arc::new(Memory::default())), Memory::default());
     for (names, with_tags, with_literal_keys) in
         [(["a{t}", "b{t}"], true, false), (["a{t}", "a{t}"], true, true), (["a{t}", "a{u}"], false, false)]
     {

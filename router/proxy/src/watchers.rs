@@ -115,7 +115,7 @@ impl WatcherLimits {
         let wide = self.wide_watchers.clone().try_acquire_owned().map_err(|_| {
             busy(&format!(
                 "this proxy already serves {WIDE_WATCHERS_MAX} change streams that read many shards; watch fewer \
-                 keys (over HTTP, a prefix with tagged=none), close one, or add proxies"
+                 keys, close one, or add proxies"
             ))
         })?;
         watcher.wide = Some(wide);

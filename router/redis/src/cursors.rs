@@ -9,7 +9,7 @@ use crate::bus::Bus;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 const CURSORS_MAX: usize = 10_000;
@@ -34,6 +34,8 @@ struct State {
     at: HashMap<u64, (Arc<str>, Bytes)>,
     /// By connection, oldest first: when it was given, and the cursor. No entry is empty.
     given: HashMap<u64, VecDeque<(u64, u64)>>,
+    /// The cursors of SCAN that were given while their table stored keys under hash tags.
+    among_tags: HashSet<u64>,
     next: u64,
 }
 
@@ -77,6 +79,16 @@ impl Cursors {
         position.map(Some).ok_or(Failure::new("ERR invalid cursor"))
     }
 
+    /// Notes that the keys before a cursor's position were read while the table used hash tags.
+    pub fn note_tags(&self, cursor: u64) {
+        self.state.lock().among_tags.extend(Some(cursor).filter(|cursor| *cursor != 0));
+    }
+
+    /// Returns true if [`Self::note_tags`] was called for the cursor.
+    pub fn is_among_tags(&self, cursor: u64) -> bool {
+        self.state.lock().among_tags.contains(&cursor)
+    }
+
     fn take_here(&self, cursor: u64) -> Option<Bytes> {
         let (table, position) = self.state.lock().at.get(&cursor).cloned()?;
         (table == self.table).then_some(position)
@@ -92,6 +104,7 @@ impl State {
         let Some(given) = self.given.get_mut(&connection) else { return };
         if let Some((_, cursor)) = given.pop_front() {
             self.at.remove(&cursor);
+            self.among_tags.remove(&cursor);
         }
         if given.is_empty() {
             self.given.remove(&connection);

@@ -9,7 +9,7 @@ pub use swap::{StoredValue, Swap};
 use crate::Failure;
 use crate::command::{Collections, Context, Existing, Resources, restore_value, single_record, top};
 use crate::keyspace::Keyspace;
-use crate::layout::Tagged;
+use crate::layout::keyspace_of;
 use crate::room::Room;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -72,9 +72,7 @@ fn collections() -> Arc<Collections> {
 impl Importer {
     /// Creates an importer for a table.
     pub fn new(table: Table) -> Self {
-        let table = table.reading_raw();
-        let keys: Arc<dyn Keyspace> =
-            if table.hash_tags() { Arc::new(Tagged(Arc::new(table))) } else { Arc::new(table) };
+        let keys = keyspace_of(table.reading_raw());
         let shared = Resources { collections: collections(), ..Resources::new(Room::new(u64::MAX)) };
         Self { shared: Arc::new(shared), keys }
     }

@@ -116,8 +116,16 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
-    /// The table below its hash tags; none: it has none.
-    fn untagged(&self) -> Option<Arc<dyn Keyspace>> {
+    /// Returns true while keys are stored under their hash tags.
+    fn uses_hash_tags(&self) -> bool {
+        false
+    }
+
+    /// Returns the same table with `wrap` applied below its hash tags, or `None` if it has none.
+    fn below_tags(
+        &self,
+        _wrap: &dyn Fn(Arc<dyn Keyspace>) -> Arc<dyn Keyspace>,
+    ) -> Option<Arc<dyn Keyspace>> {
         None
     }
 
@@ -207,7 +215,7 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Like `get` with values, and true if they are as they were at one moment.
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)>;
 
-    /// All mutations or none; their keys share a shard.
+    /// Applies all mutations or none.
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome>;
 
     /// Returns records of any shards as they were at one moment.

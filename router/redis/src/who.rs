@@ -40,12 +40,4 @@ impl Who {
         let Some(user) = &self.user else { return Ok(()) };
         Ok(user.allow(table, self.from, verb, opens).await?)
     }
-
-    /// Holds the table's automatic splits, under this client's name in the audit log. The caller has checked its rights.
-    pub async fn hold_splits(&self, table: &undb_sdk::Table) -> undb_sdk::Result<()> {
-        match &self.user {
-            Some(user) => table.hold_splits_for(&user.tenant, &user.name, self.from).await,
-            None => table.hold_splits().await,
-        }
-    }
 }

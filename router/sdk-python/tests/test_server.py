@@ -14,8 +14,6 @@ import pytest
 
 import undb
 from undb import Span
-from undb._operations import ScanState
-from undb._retry import Operation
 
 pytestmark = pytest.mark.skipif("UNDB_BIN" not in os.environ, reason="UNDB_BIN does not name an undb binary")
 
@@ -84,49 +82,16 @@ def test_a_value_that_was_not_read_does_not_look_empty(client: undb.Client) -> N
     assert current and not current.has_value and "value=<not read>" in repr(current)
 
 
-def test_a_tagged_table_selects_by_visible_names(client: undb.Client, addresses: dict[str, str]) -> None:
-    plain = client.table("default")
-    table, users = plain.tagged().at_primary(), ["user:{42}:cart", "user:{}", "user:{z}"]
-    with table.watch(Span.prefix("user:")) as watcher:
-        plain.put(users[0], "literal")
-        for name in "invoice:{user:42}", "42", *users:
-            table.put(name, name)
-        assert sorted(names(next(watcher).record for _ in users)) == sorted(users)
+def test_a_key_with_braces_has_one_name(client: undb.Client, addresses: dict[str, str]) -> None:
+    table, users = client.table("default"), ["user:{42}:cart", "user:{z}", "user:{}"]
+    for name in "invoice:{user:42}", *users:
+        table.put(name, name)
     url = f"http://{addresses['http']}/v1/tables/default/kv/{urllib.parse.quote(users[0])}"
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
         assert response.read().decode() == users[0]
-
-    spans = [
-        (Span.all(), ["42", users[0], "invoice:{user:42}", *users[1:]]),
-        (Span.prefix("user:"), users),
-        (Span.prefix("user:{4"), users[:1]),
-        (Span.prefix("user:{42}"), users[:1]),
-        (Span.prefix("user:{}"), users[1:2]),
-        (Span.between("u", "v"), users),
-        (Span.within(users[0]), users[:1]),
-        (Span.sort_between(users[0], ""), users[:1]),
-        (Span.within("42"), ["42"]),
-    ]
-    for span, expected in spans:
-        assert names(table.scan(span)) == expected == names(filter(None, map(table.get, expected)))
-    for reverse in False, True:
-        [page] = table.scan_pages(Span.prefix("user:"), reverse=reverse, limit=2)
-        rest = table.scan(Span.prefix("user:"), reverse=reverse, cursor=page.cursor)
-        assert names(page.records) + names(rest) == users[:: -1 if reverse else 1]
-
-    assert table.delete_range(Span.prefix("user:")) == 3
-    assert table.delete_range(Span.within("42")) == 1
+    assert names(table.scan(Span.prefix("user:"))) == users
+    assert table.delete_prefix("user:") == 3
     assert names(table.scan()) == ["invoice:{user:42}"]
-    assert [record.value for record in plain.scan(Span.within(users[0]))] == [b"literal"]
-
-
-def test_a_prefix_delete_spares_a_key_whose_tag_alone_matches(client: undb.Client) -> None:
-    table = client.table("default")
-    for name in "user:1", "invoice:{user:42}":
-        table.tagged().put(name, name)
-    assert table.delete_prefix("user:") == 1
-    assert table.delete_range(Span.within("user:42")) == 0
-    assert names(table.tagged().scan()) == ["invoice:{user:42}"]
 
 
 def test_an_empty_prefix_is_refused(client: undb.Client, addresses: dict[str, str]) -> None:
@@ -137,9 +102,8 @@ def test_an_empty_prefix_is_refused(client: undb.Client, addresses: dict[str, st
     with pytest.raises(undb.InvalidArgumentError, match="empty prefix"):
         asyncio.run(undb.aio.Client(addresses["grpc"]).table("default").delete_prefix(b""))
     for span in Span.prefix(""), Span.between(""):
-        for handle in table, table.tagged():
-            with pytest.raises(undb.InvalidArgumentError, match=r"Span\.all"):
-                handle.delete_range(span)
+        with pytest.raises(undb.InvalidArgumentError, match=r"Span\.all"):
+            table.delete_range(span)
     assert table.delete_range(Span.all()) == 1
 
 
@@ -254,25 +218,3 @@ def test_a_transaction_passes_hidden_pages_in_few_reads(client: undb.Client, add
 
     client.transact(work)
     assert 2 < page_counts[0] < 50
-
-
-def test_a_range_delete_spares_a_table_that_is_created_again(
-    client: undb.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def create() -> undb.Table:
-        table = client.create_table("replaced", replicas=1).tagged()
-        table.put("user:{1}", "value")
-        return table
-
-    table, scan_page = create(), undb.Table._scan_page
-
-    def scan_and_replace(self: undb.Table, scan: ScanState) -> Operation[undb.Page]:
-        page = yield from scan_page(self, scan)
-        client.delete_table("replaced")
-        create()
-        return page
-
-    monkeypatch.setattr(undb.Table, "_scan_page", scan_and_replace)
-    with pytest.raises(undb.TableNotFoundError, match="created again"):
-        table.delete_prefix("user:")
-    assert table.get("user:{1}") is not None

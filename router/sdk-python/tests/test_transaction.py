@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 import undb
-from undb._tags import KeyRange
+from undb._key_range import KeyRange
 from undb._transaction import _TableReads
 from undb.gateway.v1 import gateway_pb2 as pb
 
@@ -25,7 +25,7 @@ class Gateway:
         unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
         handlers = {
             "Describe": unary(
-                lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered, hash_tags=True).SerializeToString()
+                lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered).SerializeToString()
             ),
             "MultiGet": unary(self.multi_get, pb.MultiGetRequest.FromString, pb.MultiGetResponse.SerializeToString),
             "Scan": stream(self.scan, pb.ScanRequest.FromString, pb.ScanResponse.SerializeToString),
@@ -230,22 +230,6 @@ def test_a_mistake_commits_nothing(gateway, client):
         with pytest.raises(error):
             client.transact(mistake)
     assert not gateway.commits
-
-
-def test_a_tagged_table_uses_stored_keys_in_a_transaction(gateway: Gateway) -> None:
-    def work(tx: undb.Transaction) -> None:
-        tx.put(table, "user:{42}", "own")
-        own = tx.get(table, "user:{42}")
-        assert own and own.key == (b"user:{42}", b"")
-        assert tx.scan(table, undb.Span.prefix("user:{42}"), limit=10) == [own]
-        with pytest.raises(undb.NotSupportedError):
-            tx.scan(table, undb.Span.prefix("user:"), limit=10)
-
-    with undb.Client(gateway.address) as client:
-        table = client.table("t").tagged()
-        client.transact(work)
-    [write] = gateway.commits[-1].writes
-    assert (write.mutation.key, write.mutation.sort_key) == (b"42", b"\2user:{42}\0\1")
 
 
 @pytest.mark.parametrize("limit", [2, 9])

@@ -244,13 +244,21 @@ impl Admin {
 
     /// Begins to split a shard before a hash key; none: in the middle of its bytes. Gives the id that the right half will have.
     pub async fn split_shard(&self, shard_id: u64, hash_key: Option<bytes::Bytes>) -> Result<u64> {
-        let request = v1::ReshapeShardRequest { shard_id, hash_key, merge: false };
+        let request = v1::ReshapeShardRequest { shard_id, hash_key, ..Default::default() };
         Ok(call!(self, reshape_shard, request)?.shard_id)
+    }
+
+    /// Begins to split the shard of a hash table that has this hash, so that the right half begins with it.
+    #[doc(hidden)] // For imports.
+    pub async fn split_at_hash(&self, table: &crate::Table, hash: u64) -> Result<()> {
+        let shard_id = table.route.current().locate(&hash.to_be_bytes()).id;
+        let request = v1::ReshapeShardRequest { shard_id, hash: Some(hash), ..Default::default() };
+        call!(self, reshape_shard, request).map(drop)
     }
 
     /// Begins to merge a small shard into its left neighbour.
     pub async fn merge_shard(&self, shard_id: u64) -> Result<()> {
-        let request = v1::ReshapeShardRequest { shard_id, hash_key: None, merge: true };
+        let request = v1::ReshapeShardRequest { shard_id, merge: true, ..Default::default() };
         call!(self, reshape_shard, request).map(drop)
     }
 

@@ -50,8 +50,7 @@ impl TableOptions {
         self
     }
 
-    /// Stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same records.
-    /// A hash tag then does not keep keys in one shard. This cannot be changed later.
+    /// Stores every key under its own name even while an upgrade from version 0.1.2 is not finalized. Otherwise it has no effect.
     pub fn literal_keys(mut self) -> Self {
         self.settings.literal_keys = true;
         self

@@ -12,6 +12,12 @@ impl Client {
             self.core.access.convert(|mut client| async move { client.claim(request).await }).await?;
         Ok(Some(claimed).filter(|claimed| !claimed.table.is_empty()))
     }
+
+    /// Reports on the survey of a table for tagged records, and returns the next table.
+    #[doc(hidden)] // For proxies.
+    pub async fn exchange_survey(&self, request: v1::SurveyRequest) -> Result<v1::SurveyResponse> {
+        self.core.access.survey(request).await
+    }
 }
 
 impl Table {
@@ -25,6 +31,12 @@ impl Table {
     #[doc(hidden)] // For imports.
     pub async fn restart_conversion(&self) -> Result<()> {
         self.step_conversion(Step::Restart(v1::Empty {})).await
+    }
+
+    /// Has the table converted again, because a restore is about to load keys that are stored under hash tags.
+    #[doc(hidden)] // For restores.
+    pub async fn expect_tagged_keys(&self) -> Result<()> {
+        self.step_conversion(Step::RestoreTags(v1::Empty {})).await
     }
 
     /// Records a step of the table's conversion at this site.

@@ -22,7 +22,7 @@ impl Table {
 
 impl Counter {
     fn key(&self, site: u8) -> Key {
-        self.table.stored_key(Key::new(self.hash.clone(), format!("site{site}")))
+        Key::new(self.hash.clone(), format!("site{site}"))
     }
 
     /// Adds to the counter, exactly once. Through a gateway, this runs at the primary site.

@@ -488,6 +488,7 @@ impl Call<'_> {
         let header = v1::Header {
             traceparent,
             restore_fence: self.table.restore_fence,
+            key_access: self.table.key_access.into(),
             turn: turn.map_or(0, |turn| turn.id),
             ends_turn: turn.is_some()
                 && matches!(&op, kv_request::Op::Write(write) if ends_turn(&write.mutations)),

@@ -98,7 +98,7 @@ mod export;
 mod gateway;
 #[doc(hidden)] // For routers, access and proxies.
 pub mod groups;
-#[doc(hidden)] // For proxies.
+#[doc(hidden)] // For proxies and tools.
 pub mod hash_tags;
 mod identity;
 mod intercept;
@@ -129,7 +129,6 @@ mod scan_cursor;
 mod session;
 mod sites;
 mod snapshot;
-mod splits;
 mod stale;
 mod table;
 mod time;

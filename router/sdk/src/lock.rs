@@ -121,19 +121,18 @@ pub(crate) async fn pause(round: u32) {
 /// Where a lock is stored.
 #[derive(Clone, Debug)]
 struct LockKey {
-    /// It reads linearizably at the primary site, and uses stored keys.
+    /// It reads linearizably at the primary site.
     table: Table,
-    stored: Key,
     name: Key,
 }
 
 impl LockKey {
     fn new(table: &Table, name: Key) -> Self {
-        Self { table: table.for_transaction(), stored: table.stored_key(&name), name }
+        Self { table: table.for_transaction(), name }
     }
 
     async fn holder(&self) -> Result<Option<LockHolder>> {
-        let record = self.table.get(&self.stored).await?;
+        let record = self.table.get(&self.name).await?;
         record.map(|record| LockHolder::decode(&self.name, &record)).transpose()
     }
 
@@ -143,7 +142,7 @@ impl LockKey {
     }
 
     async fn delete_if(&self, value: Bytes) -> Result<bool> {
-        self.write_if(value, Mutation::delete(&self.stored)).await
+        self.write_if(value, Mutation::delete(&self.name)).await
     }
 }
 
@@ -234,7 +233,7 @@ impl Acquisition {
         let (ttl, had_record) = (self.options.ttl, std::mem::replace(&mut self.may_have_record, true));
         let (sent, put) = (Instant::now(), PutOptions::new().ttl(ttl).when(expect));
         self.unanswered.push(holder.id.clone());
-        let outcome = self.key.table.put_with(&self.key.stored, holder.encode(), put).await;
+        let outcome = self.key.table.put_with(&self.key.name, holder.encode(), put).await;
         if !outcome.as_ref().is_err_and(Error::is_ambiguous) {
             self.unanswered.pop();
         }
@@ -381,7 +380,7 @@ impl Lock {
 
     /// Returns what a commit needs to depend on this lock.
     pub(crate) fn fence(&self) -> LockFence {
-        let check = Mutation::check(&self.key.stored, Expect::Value(self.holder.encode()));
+        let check = Mutation::check(&self.key.name, Expect::Value(self.holder.encode()));
         LockFence { table: self.key.table.clone(), check, error: self.lost_error() }
     }
 }
@@ -420,7 +419,7 @@ async fn renew(
     ttl: Duration,
     deadline: watch::Sender<Instant>,
 ) {
-    let renewal = || Mutation::set_expiry(&key.stored, Expiry::After(ttl));
+    let renewal = || Mutation::set_expiry(&key.name, Expiry::After(ttl));
     loop {
         let next = async {
             sleep_until(renewed + ttl / 3).await;

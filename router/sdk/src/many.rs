@@ -35,7 +35,7 @@ impl Table {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Vec<Result<Option<Record>>> {
-        let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
         let Some(encoded) = self.encode_for_batches(&keys) else {
             let gets = keys.into_iter().map(|key| self.get_one(key, ValueWanted::Yes));
             return futures::future::join_all(gets).await;
@@ -47,7 +47,6 @@ impl Table {
     /// since then, and all keys do if the table cannot tell.
     #[doc(hidden)] // For proxies.
     pub async fn get_each_unchanged(&self, keys: Vec<Key>) -> Vec<Result<Option<Record>>> {
-        let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
         let encoded = self.encode_for_batches(&keys);
         if let Some((marked, encoded)) = encoded.and_then(|keys| Some((self.marked_for(&keys)?, keys))) {
             return marked.get_each_encoded(&encoded).await;
@@ -95,7 +94,7 @@ impl Table {
 
     /// Returns the encoded keys if there are several, all are valid, and none needs a gateway or must wait for another site.
     fn encode_for_batches(&self, keys: &[Key]) -> Option<Vec<Bytes>> {
-        if keys.len() < 2 || self.through_gateway().is_some() {
+        if keys.len() < 2 || self.through_gateway().is_some() || self.has_two_forms(keys) {
             return None;
         }
         let encoded = encode_keys(self.partitioning(), keys.iter().map(|key| (&key.hash[..], &key.sort[..])));
@@ -142,14 +141,16 @@ impl Table {
         wanted: ValueWanted,
         len_max: usize,
     ) -> Result<(Vec<Option<Record>>, bool)> {
+        let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
         if let Some(gateway) = self.through_gateway() {
-            return gateway
-                .multi_get(keys.into_iter().map(|key| self.stored_key(key)).collect(), wanted)
-                .await;
+            return gateway.multi_get(keys, wanted).await;
+        }
+        if self.has_two_forms(&keys) {
+            let is_one_view = keys.len() <= undb_types::TRANSACTION_RECORDS_MAX / 2;
+            return Ok((self.read_names(&keys, wanted, false).await?, is_one_view));
         }
         let partitioning = self.partitioning();
-        let keys: Vec<Bytes> =
-            keys.into_iter().map(|k| self.stored_key(k).encode(partitioning)).collect::<Result<_>>()?;
+        let keys: Vec<Bytes> = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<_>>()?;
         let redirect = self.redirect_read(|| Touched::keys(&keys)).await?;
         let found = explained(
             &redirect,
@@ -247,7 +248,7 @@ impl Table {
         &self,
         mutations: impl IntoIterator<Item = Mutation>,
     ) -> Vec<Result<WriteOutcome>> {
-        let mutations: Vec<Mutation> = mutations.into_iter().map(|one| self.stored_mutation(one)).collect();
+        let mutations: Vec<Mutation> = mutations.into_iter().collect();
         if let Some(gateway) = self.through_gateway() {
             return gateway.mutate_many(mutations).await;
         }

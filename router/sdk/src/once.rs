@@ -5,8 +5,8 @@
 
 use crate::invoke::Unanswered;
 use crate::own_writes::{OwnWrites, Touched};
-use crate::table::{FORGETS_MS, spans_shards};
-use crate::{Batch, Consistency, Error, ErrorCode, Kind, Table, WriteOutcome};
+use crate::table::FORGETS_MS;
+use crate::{Batch, Commit, Consistency, Error, ErrorCode, Kind, Table, WriteOutcome};
 use tokio::time::Instant;
 use undb_proto::v1::{Mutation, RequestId, SiteRule};
 
@@ -51,11 +51,15 @@ impl Table {
         id: RequestId,
         link_term: Option<u64>,
     ) -> Result<WriteOutcome, OnceError> {
-        let mutations = self.stored_batch(batch).encode(self.partitioning())?;
+        let divisible = batch.has_several_hash_keys().then(|| batch.clone());
+        let mutations = batch.encode(self.partitioning())?;
         let (deadline, mut sites) = (self.write_deadline(), self.sites);
         let own = self.own_writes(self.core.options.timeouts.write);
         if let Some(own) = &own {
             sites = own.prepare_write(&mutations, true).await?;
+        }
+        if self.move_written(&mutations).await? && sites == SiteRule::Writable {
+            sites = SiteRule::Primary;
         }
         loop {
             let other = self.other_site(sites, Consistency::Linearizable);
@@ -68,7 +72,13 @@ impl Table {
                 Some(refusal) => refusal,
                 None => match table.write_with_given_id(&mutations, id, deadline, own.as_ref()).await {
                     Ok(outcome) => return Ok(outcome),
-                    Err(Unanswered::Regroup) => return Err(spans_shards().into()),
+                    Err(Unanswered::Regroup) => {
+                        // The first shard remembers the id from its lookup, so the transaction has another one.
+                        let id = RequestId { client: (!id.client).max(1), ..id };
+                        let commit =
+                            Commit::new().with_batch(self, divisible.ok_or_else(crate::table::unfit)?);
+                        return Ok(commit.run_once(id, link_term).await?.of_batch()?);
+                    }
                     Err(Unanswered::WrongTime { error, forgotten_ms }) => {
                         return Err(OnceError::too_old(error, forgotten_ms));
                     }
@@ -89,7 +99,8 @@ impl Table {
         }
     }
 
-    /// Another proxy may have run the write before a split separated its keys, so the id is looked up before such a batch is refused.
+    /// Another proxy may have run the write before a split separated its keys, so the id is looked up before such a batch becomes a
+    /// transaction. `Regroup` means that the write has not run under this id, and never will.
     async fn write_with_given_id(
         &self,
         mutations: &[Mutation],
@@ -97,16 +108,16 @@ impl Table {
         deadline: Instant,
         own: Option<&OwnWrites<'_>>,
     ) -> Result<WriteOutcome, Unanswered> {
-        let written = self.write_with_id(mutations, id, deadline, own).await;
-        let may_have_run = match &written {
-            Err(Unanswered::Regroup) => true,
-            Err(Unanswered::Error(error)) => error.is_ambiguous(),
-            Ok(_) | Err(Unanswered::WrongTime { .. }) => false,
+        let unknown = match self.write_with_id(mutations, id, deadline, own).await {
+            Err(Unanswered::Regroup) => None,
+            Err(Unanswered::Error(error)) if error.is_ambiguous() => Some(error),
+            written => return written,
         };
-        if !may_have_run {
-            return written;
+        match (Box::pin(self.resolve_divided(mutations, id, deadline, own)).await, unknown) {
+            (Ok(outcome), _) => Ok(outcome),
+            (Err(Unanswered::Regroup), _) => Err(Unanswered::Regroup),
+            (Err(failed), unknown) => Err(unknown.map_or(failed, Unanswered::Error)),
         }
-        Box::pin(self.resolve_divided(mutations, id, deadline, own)).await.unwrap_or(written)
     }
 
     /// Returns why this handle's site must not be sent a given request id, if that is so.

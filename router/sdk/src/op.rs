@@ -381,6 +381,16 @@ impl Batch {
         self.mutations.is_empty()
     }
 
+    /// Returns the keys of the mutations, in their order.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.mutations.iter().map(Mutation::key)
+    }
+
+    /// Returns true if a split can separate the keys of the batch.
+    pub(crate) fn has_several_hash_keys(&self) -> bool {
+        self.mutations.windows(2).any(|pair| pair[0].key.hash != pair[1].key.hash)
+    }
+
     /// As it is sent: for gateways that check, and for tests that stand in for a store.
     pub fn encode(self, partitioning: Partitioning) -> Result<Vec<v1::Mutation>> {
         check_max("mutations of a batch", self.mutations.len(), BATCH_LEN_MAX)?;

@@ -4,18 +4,13 @@ use bytes::Bytes;
 use futures::Stream;
 use std::collections::VecDeque;
 use undb_proto::v1::{self, kv_request, kv_response};
-use undb_types::{
-    KeyPrefixes, KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end, redis_kind,
-};
+use undb_types::{KeyPrefixes, KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
 
-use crate::hash_tags::{Coverage, Selection};
 use crate::invoke::{Anchor, Unanswered};
 use crate::own_writes::{Touched, explained};
 use crate::redis_values::RecordView;
 use crate::table::{smaller_end, unfit};
 use crate::{Check, Error, ErrorCode, Key, Record, Result, Table};
-
-type Page = Vec<(Key, Record)>;
 
 /// A stretch of a table's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,15 +173,11 @@ pub struct Scan {
     pub(crate) left: Option<KeyRange>,
     /// The range comes from the span of `options`, so that a gateway can serve it.
     is_of_span: bool,
-    /// It is set for a tagged table. The span of `options` then has the stored keys.
-    pub(crate) selection: Option<Selection>,
     buffer: VecDeque<(Key, Record)>,
 }
 
 impl Scan {
     pub(crate) fn new(table: Table, options: ScanOptions) -> Result<Self> {
-        let (span, selection) = table.select(options.span);
-        let options = ScanOptions { span, ..options };
         let table = table.pinned();
         let mut range = options.span.encode(table.partitioning())?;
         if let Some(cursor) = options.resume.clone().filter(|cursor| !cursor.is_empty()) {
@@ -199,20 +190,13 @@ impl Scan {
             }
             *(if options.reverse { &mut range.end } else { &mut range.start }) = position;
         }
-        Ok(Self { is_of_span: true, selection, ..Self::within(table, options, range) })
+        Ok(Self { is_of_span: true, ..Self::within(table, options, range) })
     }
 
     /// Over these encoded keys, whatever the span of `options`.
     pub(crate) fn within(table: Table, options: ScanOptions, range: KeyRange) -> Self {
         let left = (!range.is_empty()).then_some(range);
-        Self {
-            table: table.pinned(),
-            options,
-            left,
-            is_of_span: false,
-            selection: None,
-            buffer: VecDeque::new(),
-        }
+        Self { table: table.pinned(), options, left, is_of_span: false, buffer: VecDeque::new() }
     }
 
     /// Returns the cursor after the last record that was returned, for [`ScanOptions::resume`], or `None` at the end of the span.
@@ -223,9 +207,8 @@ impl Scan {
     /// Like [`Scan::cursor`], but returns an encoded key, which does not name the table.
     #[doc(hidden)] // For proxies.
     pub fn position(&self) -> Option<Bytes> {
-        if let Some((name, _)) = self.buffer.front() {
-            let Key { hash, sort } = self.table.stored_key(name);
-            let key = encode_key(self.table.partitioning(), &hash, &sort);
+        if let Some((Key { hash, sort }, _)) = self.buffer.front() {
+            let key = encode_key(self.table.partitioning(), hash, sort);
             // The position of a reverse scan is an exclusive end.
             return Some(if self.options.reverse { [&key[..], &[0]].concat().into() } else { key });
         }
@@ -242,25 +225,18 @@ impl Scan {
         let options = self.page_options();
         let (page, left_after) = match self.table.through_gateway().filter(|_| self.is_of_span) {
             Some(gateway) => {
-                if self.coverage() != Coverage::Exact && self.table.pinned_id().is_none() {
-                    self.table.confirm_identity().await?;
-                }
                 let (records, next) = gateway.scan_page(&options, self.cursor().unwrap_or_default()).await?;
                 (records, after(&left, &KeyRange::all(), &next, options.reverse))
             }
+            None if let Some(name) = self.table.unmovable_name(&options.span) => {
+                self.table.read_name_page(name, &options, &left).await?
+            }
             None => {
+                self.prepare().await?;
                 let (page, left_after) = Self::read_page(&self.table, &options, &left, false).await?;
-                (keyed(self.table.partitioning(), page.records), left_after)
+                (self.records_of(page.records).await?, left_after)
             }
         };
-        let (mut page, left_after) = self.selected(page, left_after)?;
-        if self.needs_values() && !page.is_empty() {
-            page = Box::pin(self.with_values(page)).await?;
-        }
-        // A gateway compares the table only with a cursor, which the first page and the reads of values do not have.
-        if self.coverage() != Coverage::Exact {
-            self.table.confirm_identity().await?;
-        }
         self.table.refuse_scanned_paged_strings(&page)?;
         self.advance(page.len(), left_after);
         Ok(Some(page))
@@ -269,7 +245,6 @@ impl Scan {
     /// Like [`Scan::next_page`], with a check of all keys that the page has passed, even if it has no records. The read is
     /// linearizable and at the primary site, whatever the table's handle says.
     pub async fn next_page_checked(&mut self) -> Result<Option<(Vec<(Key, Record)>, Check)>> {
-        self.refuse_search()?;
         if !self.buffer.is_empty() {
             return Err(Error::invalid(
                 "`next` has read records without a check; use only `next_page_checked` on this scan",
@@ -285,87 +260,34 @@ impl Scan {
                 (records, after(&left, &KeyRange::all(), &next, options.reverse), check)
             }
             None => {
+                table.prepare_span(&options.span).await?;
                 let link_term = table.link_term();
                 let (page, left_after) = Self::read_page(&table, &options, &left, true).await?;
                 let table_id = table.pinned_id().unwrap_or_else(|| table.id());
                 let check = Check::new(table_id, link_term, page.check.ok_or_else(unfit)?);
-                (keyed(table.partitioning(), page.records), left_after, check)
+                (self.records_of(page.records).await?, left_after, check)
             }
         };
-        let (page, left_after) = self.selected(page, left_after)?;
         self.table.refuse_scanned_paged_strings(&page)?;
         self.advance(page.len(), left_after);
         Ok(Some((page, check)))
     }
 
-    /// Reads the values of the records that a search has found. A collection stays without one, as in any other scan.
-    async fn with_values(&self, page: Page) -> Result<Page> {
-        let is_direct = self.table.through_gateway().is_none();
-        // A gateway would refuse the get of a collection.
-        let is_read = |record: &Record| is_direct || !redis_kind::is_collection(record.kind);
-        let names: Vec<Key> =
-            page.iter().filter(|(_, record)| is_read(record)).map(|(name, _)| name.clone()).collect();
-        let mut read = self.table.with_tops().get_many(names).await?.into_iter();
-        let with_value = |(name, record): (Key, Record)| {
-            Some((name, if is_read(&record) { read.next().flatten()? } else { record }))
-        };
-        Ok(page.into_iter().filter_map(with_value).collect())
+    async fn prepare(&self) -> Result<()> {
+        if self.is_of_span { self.table.prepare_span(&self.options.span).await } else { Ok(()) }
     }
 
-    fn coverage(&self) -> Coverage {
-        self.selection.as_ref().map_or(Coverage::Exact, |selection| selection.coverage)
-    }
-
-    /// A search reads only keys, because few of them match. The values of the matches are read afterwards.
-    fn needs_values(&self) -> bool {
-        self.coverage() == Coverage::Search && !self.options.keys_only
-    }
-
-    pub(crate) fn refuse_search(&self) -> Result<()> {
-        if self.coverage() != Coverage::Search {
-            return Ok(());
+    async fn records_of(&self, records: Vec<v1::Record>) -> Result<Vec<(Key, Record)>> {
+        let mut page = keyed(self.table.partitioning(), records);
+        if self.is_of_span {
+            self.table.finish_page(&self.options, &mut page).await?;
         }
-        let message = "keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole \
-                       table; scan one key, or a prefix with a whole tag";
-        Err(Error::Rejected { code: ErrorCode::NotSupported, message: message.into() })
-    }
-
-    /// Returns the most records that the next page may have.
-    fn page_len(&self) -> usize {
-        self.options.limit.min(self.options.page_len as usize)
+        Ok(page)
     }
 
     /// Returns the options of the next request.
     fn page_options(&self) -> ScanOptions {
-        let options = self.options.clone();
-        match self.coverage() {
-            Coverage::Exact => options.page_len(self.page_len() as u32),
-            Coverage::Mixed => options,
-            Coverage::Search => options.page_len(u32::MAX).keys_only(),
-        }
-    }
-
-    /// Reduces a page of a tagged table to the selected records that fit a page. Also returns what is left after them.
-    fn selected(&self, mut page: Page, left_after: Option<KeyRange>) -> Result<(Page, Option<KeyRange>)> {
-        let (Some(selection), Some(left)) = (&self.selection, &self.left) else {
-            return Ok((page, left_after));
-        };
-        selection.filter_records(&mut page);
-        let mut bytes = 0;
-        let fits = |(_, record): &&(Key, Record)| {
-            let has_room = !self.needs_values() || bytes < u64::from(self.options.page_bytes);
-            bytes += u64::from(record.value_len);
-            has_room
-        };
-        let len = page.iter().take(self.page_len()).take_while(fits).count();
-        if len == page.len() {
-            return Ok((page, left_after));
-        }
-        page.truncate(len);
-        // The limit and the sizes of a page are at least 1, so it has a last record.
-        let last = self.table.stored_key(&page[len - 1].0).encode(self.table.partitioning())?;
-        let next = if self.options.reverse { last } else { [&last[..], &[0]].concat().into() };
-        Ok((page, after(left, &KeyRange::all(), &next, self.options.reverse)))
+        self.options.clone().page_len(self.options.limit.min(self.options.page_len as usize) as u32)
     }
 
     fn advance(&mut self, records: usize, left: Option<KeyRange>) {
@@ -373,7 +295,7 @@ impl Scan {
     }
 
     /// Reads the first page of `left` from a store, and also returns what is left after it.
-    async fn read_page(
+    pub(crate) async fn read_page(
         table: &Table,
         options: &ScanOptions,
         left: &KeyRange,
@@ -439,7 +361,7 @@ impl Scan {
 }
 
 /// Records with their keys. Older stores took any bytes as a key: one such record must not hide all others.
-fn keyed(partitioning: Partitioning, records: Vec<v1::Record>) -> Vec<(Key, Record)> {
+pub(crate) fn keyed(partitioning: Partitioning, records: Vec<v1::Record>) -> Vec<(Key, Record)> {
     let known = records.into_iter().filter_map(|record| match decode_key(partitioning, &record.key) {
         Ok((hash, sort)) => Some((Key { hash, sort }, record.into())),
         Err(error) => {

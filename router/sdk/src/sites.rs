@@ -167,7 +167,8 @@ impl Table {
             .filter(|(link, _)| link.is_named_primary() && link.site != own.site && link.term >= own.term)
             .filter(|(link, _)| !stays || link.access.is_primary());
         let (_, primary) = primaries.max_by_key(|(link, _)| link.term)?;
-        if !self.is_causal && !self.omits_versions && self.turn.is_none() && self.records == primary.records {
+        let has_same_view = self.records == primary.records && self.key_access == primary.key_access;
+        if !self.is_causal && !self.omits_versions && self.turn.is_none() && has_same_view {
             return Some(primary);
         }
         let (is_causal, omits_versions, turn) = (self.is_causal, self.omits_versions, self.turn.clone());
@@ -176,6 +177,7 @@ impl Table {
             omits_versions,
             turn,
             records: self.records,
+            key_access: self.key_access,
             ..Self::clone(&primary)
         }))
     }

@@ -8,7 +8,6 @@ use undb_proto::v1::{self, kv_request, kv_response};
 use undb_types::{KeyRange, Partitioning, ShardId, redis_kind};
 
 use crate::client::Core;
-use crate::hash_tags::{Coverage, can_hold_other_names};
 use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::own_writes::{OwnWrites, Touched, explained};
@@ -32,8 +31,7 @@ pub struct Table {
     pub(crate) restore_fence: u64,
     pub(crate) is_causal: bool,
     pub(crate) omits_versions: bool,
-    /// Its calls take and return the key names of Redis and HTTP.
-    pub(crate) uses_tags: bool,
+    pub(crate) key_access: v1::KeyAccess,
     pub(crate) records: RecordView,
     /// The turn that its writes carry.
     pub(crate) turn: Option<Arc<TurnState>>,
@@ -75,7 +73,7 @@ impl Table {
             restore_fence: 0,
             is_causal: false,
             omits_versions: false,
-            uses_tags: false,
+            key_access: v1::KeyAccess::Ordinary,
             turn: None,
             identity: None,
             deadline: None,
@@ -128,10 +126,9 @@ impl Table {
         self.route.current().partitioning
     }
 
-    /// Returns true if Redis and HTTP store a key with a hash tag under that tag, and false if the table has
-    /// [literal keys](crate::TableOptions::literal_keys). This never changes for a table.
-    pub fn hash_tags(&self) -> bool {
-        self.route.current().hash_tags
+    /// Returns true if the table does not split automatically, because of its `spec.splitPolicy`.
+    pub fn splits_blocked(&self) -> bool {
+        self.route.current().splits_blocked
     }
 
     /// How many shards it has now; through a gateway, how many it had when it was opened.
@@ -145,10 +142,9 @@ impl Table {
         self.core.time.now_ms()
     }
 
-    /// True when both keys lie in one shard now, so that a batch on them is atomic. Through a gateway, this is known only of
+    /// True when both keys lie in one shard now, so that a batch on them takes one log entry. Through a gateway, this is known only of
     /// keys with the same hash key.
     pub fn same_shard(&self, a: &Key, b: &Key) -> bool {
-        let (a, b) = (&self.stored_key(a), &self.stored_key(b));
         if self.through_gateway().is_some() {
             return a.hash == b.hash;
         }
@@ -160,18 +156,21 @@ impl Table {
     /// The record at `key`. A Redis collection is an error with the code `WRONG_KIND`. Without a gateway, so is a Redis string that
     /// is stored in pages.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Record>> {
-        self.get_one(self.stored_key(key), ValueWanted::Yes).await
+        self.get_one(key.into(), ValueWanted::Yes).await
     }
 
     /// Version, expiry, kind and length of the record at `key`, without its value.
     pub async fn meta(&self, key: impl Into<Key>) -> Result<Option<Record>> {
-        self.get_one(self.stored_key(key), ValueWanted::No).await
+        self.get_one(key.into(), ValueWanted::No).await
     }
 
     pub(crate) async fn get_one(&self, key: Key, wanted: ValueWanted) -> Result<Option<Record>> {
         let encoded = key.encode(self.partitioning())?;
         if let Some(gateway) = self.through_gateway() {
             return Box::pin(gateway.get(key, wanted)).await;
+        }
+        if self.has_two_forms(std::slice::from_ref(&key)) {
+            return Ok(self.read_names(&[key], wanted, false).await?.pop().flatten());
         }
         let record = self.get_encoded(&encoded, wanted).await?;
         if matches!(wanted, ValueWanted::Yes) {
@@ -267,34 +266,34 @@ impl Table {
 
     /// Applies all mutations of a batch, or none when a condition does not hold. Exactly once.
     ///
-    /// All its keys must lie in one shard; keys with one hash key always do.
+    /// A batch whose keys share a shard takes one log entry, as keys with one hash key always do. Any other is a transaction.
     pub async fn write(&self, batch: Batch) -> Result<WriteOutcome> {
-        let batch = self.stored_batch(batch);
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
         }
-        self.write_in_one_shard(batch.encode(self.partitioning())?).await
+        self.write_batch(batch, Batch::encode).await
     }
 
     /// Like [`write`](Self::write), with the higher limit of a Redis transaction. A gateway keeps the usual limit.
-    /// At a secondary site, plain puts and deletes may also span shards.
     #[doc(hidden)]
     pub async fn write_large(&self, batch: Batch) -> Result<WriteOutcome> {
-        let batch = self.stored_batch(batch);
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
         }
-        if batch.len() > 1 && self.is_at_secondary_site() && batch.mutations.iter().all(Mutation::is_plain) {
-            return self.write_at_secondary_site(batch).await;
-        }
-        self.write_in_one_shard(batch.encode_large(self.partitioning())?).await
+        self.write_batch(batch, Batch::encode_large).await
     }
 
-    async fn write_in_one_shard(&self, mutations: Vec<v1::Mutation>) -> Result<WriteOutcome> {
-        self.write_encoded(mutations).await.map_err(|unanswered| match unanswered {
-            Unanswered::Regroup => spans_shards(),
-            other => other.into_error(),
-        })
+    async fn write_batch(
+        &self,
+        batch: Batch,
+        encode: fn(Batch, Partitioning) -> Result<Vec<v1::Mutation>>,
+    ) -> Result<WriteOutcome> {
+        let divisible = batch.has_several_hash_keys().then(|| batch.clone());
+        match (self.write_encoded(encode(batch, self.partitioning())?).await, divisible) {
+            // No attempt can have been applied.
+            (Err(Unanswered::Regroup), Some(batch)) => self.write_divided(batch).await,
+            (written, _) => written.map_err(Unanswered::into_error),
+        }
     }
 
     pub(crate) async fn write_encoded(
@@ -309,6 +308,9 @@ impl Table {
         if let Some(own) = &own {
             sites = own.prepare_write(&mutations, false).await?;
         }
+        if self.move_written(&mutations).await? && sites == v1::SiteRule::Writable {
+            sites = v1::SiteRule::Primary;
+        }
         loop {
             let other = self.other_site(sites, Consistency::Linearizable);
             if let (Some(own), Some(_)) = (&own, &other) {
@@ -321,7 +323,9 @@ impl Table {
             let mut written = table.write_with_id(&mutations, ticket.id, deadline, own.as_ref()).await;
             if matches!(&written, Err(Unanswered::Error(error)) if error.is_ambiguous()) {
                 let resolving = table.resolve_divided(&mutations, ticket.id, deadline, own.as_ref());
-                written = Box::pin(resolving).await.unwrap_or(written);
+                if let resolved @ (Ok(_) | Err(Unanswered::Regroup)) = Box::pin(resolving).await {
+                    written = resolved;
+                }
             }
             return match written {
                 Ok(outcome) => Ok(outcome),
@@ -360,7 +364,7 @@ impl Table {
         Ok(self.accept_write(mutations, response, own)?)
     }
 
-    /// Finds the outcome of an ambiguous write whose keys a split has separated. Returns `None` if it stays unknown.
+    /// Finds the outcome of an ambiguous write whose keys a split has separated. It stays unknown after any error but `Regroup`.
     ///
     /// Both halves inherit the request ids, so a check of one key under the same id gets the write's answer if the write has run.
     /// Otherwise the check runs, and has a single result. The write can then never run, because its epoch is outdated.
@@ -370,19 +374,19 @@ impl Table {
         id: v1::RequestId,
         deadline: Instant,
         own: Option<&OwnWrites<'_>>,
-    ) -> Option<Result<WriteOutcome, Unanswered>> {
-        let (key, routes) = (mutations.first()?.key.clone(), self.route.current());
+    ) -> Result<WriteOutcome, Unanswered> {
+        let (key, routes) = (mutations.first().ok_or_else(unfit)?.key.clone(), self.route.current());
         let range = &routes.locate(&key).range;
         if mutations.iter().all(|mutation| range.contains(&mutation.key)) {
-            return None;
+            return Err(crate::many::splitting().into());
         }
         let op = Some(v1::mutation::Op::Check(v1::Empty {}));
         let check = [v1::Mutation { key, op, ..Default::default() }];
-        let response = self.send_write(&check, id, deadline).await.ok()?;
+        let response = self.send_write(&check, id, deadline).await?;
         if response.applied && response.results.len() == 1 {
-            return Some(Err(Unanswered::Regroup));
+            return Err(Unanswered::Regroup);
         }
-        self.accept_write(mutations, response, own).ok().map(Ok)
+        Ok(self.accept_write(mutations, response, own)?)
     }
 
     async fn send_write(
@@ -424,7 +428,7 @@ impl Table {
     /// Removes all records of a span, shard by shard and in steps of at most 1,000: not atomic as a whole.
     /// Returns how many were removed; after an error some may be.
     ///
-    /// A Redis key is never removed because of its hash tag alone. Only [`Span::All`] empties the table: an empty prefix, or a range
+    /// Only [`Span::All`] empties the table: an empty prefix, or a range
     /// without bounds, is refused.
     pub async fn delete_range(&self, span: Span) -> Result<u64> {
         if span.lacks_bounds() {
@@ -434,15 +438,10 @@ impl Table {
                 self.name()
             )));
         }
-        // A gateway compares the names itself.
-        let is_direct = self.through_gateway().is_none();
-        match self.select(span.clone()) {
-            (_, Some(selection)) if selection.coverage != Coverage::Exact => self.delete_each(span).await,
-            (_, None) if is_direct && self.hash_tags() && can_hold_other_names(&span) => {
-                self.delete_each(span).await
-            }
-            (stored, _) => self.delete_stored_range(stored).await,
+        if self.can_hold_other_names(&span) {
+            return self.delete_each(span).await;
         }
+        self.delete_stored_range(span).await
     }
 
     /// Like [`Table::delete_range`] with [`Span::Prefix`].
@@ -457,6 +456,8 @@ impl Table {
         if let Some(gateway) = self.through_gateway() {
             return gateway.delete_range(&span).await;
         }
+        // A move could otherwise take a record to a shard that the deletion has already passed.
+        Box::pin(self.at_primary().prepare_span(&span)).await?;
         let own =
             self.own_writes(self.core.options.timeouts.write).filter(|_| self.sites != v1::SiteRule::Any);
         let touched = [Touched::Range(range.clone())];
@@ -582,10 +583,6 @@ pub(crate) fn single_record(answer: Result<kv_response::Result, Unanswered>) -> 
         }
         _ => Err(unfit()),
     }
-}
-
-pub(crate) fn spans_shards() -> Error {
-    Error::invalid("the keys of a batch must be in one shard; keys with the same hash key always are")
 }
 
 pub(crate) fn unfit() -> Error {

@@ -114,11 +114,9 @@ impl Table {
         mode: TurnMode,
         extent: &TurnExtent,
     ) -> Result<Option<Turn>> {
+        self.move_keys(keys).await?;
         let partitioning = self.partitioning();
-        let prefixes = keys
-            .iter()
-            .map(|key| Ok((self.stored_key(key).encode(partitioning)?, mode)))
-            .collect::<Result<_>>()?;
+        let prefixes = keys.iter().map(|key| Ok((key.encode(partitioning)?, mode))).collect::<Result<_>>()?;
         let (mut shards, routes) = (self.turn_requests(prefixes), self.serving_routes());
         for range in &extent.ranges {
             let mut shard = routes.locate(&range.start).range.clone();

@@ -12,7 +12,7 @@ use undb_spec::ByteSize;
 const EXAMPLES: &str = "\
 Examples:
   undb create table orders                        keys in order, three replicas
-  undb create table social --shards 8             a hash table, as a graph needs
+  undb create table social --partitioning hash    a hash table, as a graph needs
   undb create table shop --literal-keys           for both Redis clients and the SDKs
   undb create table sessions --ttl 30m --quota 10Gi
   undb create table config --changes 1d --if-not-exists        for `undb kv watch`
@@ -35,14 +35,14 @@ pub struct Args {
     /// `range` keeps keys in order, and `hash` spreads them evenly [default: range, or hash with --shards]
     #[arg(long, value_name = "TYPE", value_parser = ["range", "hash"])]
     partitioning: Option<String>,
-    /// Number of shards of a hash table [default: 8]
+    /// Initial number of shards of a hash table [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Option<u32>,
     /// Keys at which the shards of a range table begin, in ascending order
     #[arg(long, value_name = "KEY,...", value_delimiter = ',', conflicts_with = "shards")]
     split_keys: Vec<String>,
-    /// Store every key under its own name, even with a {hash tag}, so that all clients address the same records
-    #[arg(long)]
+    /// Store keys with a {hash tag} under their names even before an upgrade from version 0.1.2 is finalized
+    #[arg(long, hide = true)]
     literal_keys: bool,
     /// Replicas of each shard: 1, 3, 5 or 7 [default: 3]
     #[arg(long, value_name = "N")]

@@ -45,9 +45,6 @@ pub struct Args {
     /// Export only keys with this prefix, from a range table
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// Leave out keys that are stored under a Redis hash tag, instead of searching the whole table for them
-    #[arg(long, requires = "prefix")]
-    skip_tagged: bool,
     /// Leave out what cannot be exported, keep the file, and exit with code 10
     #[arg(long)]
     allow_partial: bool,
@@ -138,7 +135,6 @@ pub async fn run(args: Args) -> Outcome {
             StreamEncoding::Compact => export::StreamEncoding::Compact,
         }),
         span: args.prefix.clone().map_or(Span::All, |prefix| Span::Prefix(prefix.into_vec().into())),
-        skips_tagged: args.skip_tagged,
         is_snapshot: args.target.is_snapshot(),
         allows_omissions: args.allow_partial,
         spool_dir: destination.spool_dir(),
@@ -339,7 +335,9 @@ impl Target {
                 (Exit::Unavailable, "pause its writers, export a linked table at its primary site")
             }
             Omission::Corrupt(_) => (Exit::Corrupt, "delete or restore the key"),
-            Omission::TaggedKeys => (Exit::Denied, "add --skip-tagged if there are none"),
+            Omission::TaggedKeys => {
+                (Exit::Denied, "export as a user who may read the whole table, or finalize the upgrade")
+            }
         };
         Failure::new(exit, format!("{omission}; {remedy}, or add --allow-partial to export the rest"))
     }

@@ -91,7 +91,10 @@ pub async fn run(args: Args) -> Outcome {
     match args.model {
         Some(Model::Graph(args)) => {
             let cluster = args.connect.options()?;
-            let loaded = undb_import::graph::import(args.import, cluster, undb_load::make_table).await?;
+            let loaded = undb_import::graph::import(args.import, cluster, |admin, name, shards| {
+                undb_load::make_table(admin, name, shards)
+            })
+            .await?;
             if args.json {
                 output::line(loaded.statistics.to_string())?;
             }

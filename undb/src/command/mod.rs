@@ -34,6 +34,7 @@ pub mod recover_shards;
 pub mod release;
 pub mod remove;
 pub mod reshape;
+pub mod resolve_key;
 pub mod resp;
 pub mod rollout;
 pub mod run;
@@ -83,6 +84,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Access(args) => access::run(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
+        Command::ResolveKey(args) => resolve_key::run(args).await,
         Command::Resp(args) => resp::run(args).await,
         Command::Cypher(args) => cypher::run(args).await,
         Command::Import(args) => import::run(*args).await,

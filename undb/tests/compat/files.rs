@@ -38,8 +38,11 @@ pub fn assert_repair_replays(release: &str, fixture: &Path) {
 /// Redis collections, because an import gives a large collection a new generation.
 fn plain_records(lines: &str) -> Vec<String> {
     let is_plain = |record: &&Value| !(1..=15).contains(&record["kind"].as_u64().unwrap_or(0));
-    let mut sorted: Vec<String> =
-        records(lines, Some("version")).iter().filter(is_plain).map(Value::to_string).collect();
+    let mut sorted: Vec<String> = super::key_names::by_name(records(lines, Some("version")))
+        .iter()
+        .filter(is_plain)
+        .map(Value::to_string)
+        .collect();
     sorted.sort();
     sorted
 }
@@ -56,8 +59,7 @@ fn the_exports_of_each_release_import_whole() {
         {
             let (source, format) = file.split_once('.').expect("an extension");
             let table = format!("{source}-{format}");
-            let naming: &[&str] = if source == "literal" { &["--literal-keys"] } else { &[] };
-            dev.good(&[&["create", "table", &table, "--shards", "2"], naming].concat());
+            dev.good(&["create", "table", &table, "--shards", "2"]);
             dev.good(&["import", "--table", &table, &path(file)]);
             if source == "literal" {
                 let list = undb(&[
@@ -95,18 +97,5 @@ fn the_exports_of_each_release_import_whole() {
         }
         dev.good(&["import", "graph", "--table", "copy", "--create-table", &path("graph.jsonl")]);
         cluster.assert_same_graph("copy", &release, fixture);
-    }
-}
-
-#[test]
-fn a_name_with_a_tagged_and_a_literal_record_keeps_both() {
-    for (release, fixture) in fixtures_with("names") {
-        let dir = fixture.path().join("names");
-        let dev = Dev::start_at(&dir.join("dev"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
-        let expected = records(&read(dir.join("records.jsonl")), None);
-        assert_eq!(expected.len(), 5, "{release}");
-        until(&format!("the records of {release}"), || {
-            records(&dev.run(&["kv", "scan", "--json", "--table", "names"]).text(), None) == expected
-        });
     }
 }

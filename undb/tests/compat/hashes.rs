@@ -16,7 +16,7 @@ fn bytes(record: &Value, name: &str) -> Bytes {
     decoded.unwrap_or_else(|| record[name].as_str().unwrap_or_default().into()).into()
 }
 
-fn key_of(record: &Value) -> Key {
+pub fn key_of(record: &Value) -> Key {
     Key::new(bytes(record, "key"), bytes(record, "sort_key"))
 }
 

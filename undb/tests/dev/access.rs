@@ -152,7 +152,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
 }
 
 #[test]
-fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
+fn the_rights_on_prefixes_follow_the_names_of_all_keys() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
     let token = cluster.add_ann(
@@ -165,6 +165,10 @@ fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
     };
     assert_eq!(run("SADD w/a member"), Ok(()));
     assert_eq!(run("SUNION r/a r/b"), Ok(()));
+    assert_eq!(run("SET w/{cart} 1"), Ok(()));
+    for line in ["GET other/{r/1}", "SET other/{w/} 1", "PUBLISH other/{w/} message"] {
+        assert_eq!(run(line), Err(Some("NOPERM".to_owned())), "{line}");
+    }
     for line in ["RENAME other/a other/b", "MSETNX r/a 1 r/b 2", "SUNION other/a w/a", "RENAME w/a r/b"] {
         assert_eq!(run(line), Err(Some("NOPERM".to_owned())), "{line}");
     }
@@ -185,11 +189,7 @@ fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
         response
     };
     assert!(batch(["w/c", "r/c"]).starts_with("HTTP/1.1 403"));
-    assert!(!cluster.good(ADMIN, &["access", "audit"]).contains("hold the"));
     assert!(batch(["w/c", "w/d"]).starts_with("HTTP/1.1 200"));
-    until("the hold is audited", || {
-        cluster.audited("ann", "hold the automatic splits of table default", "act") == 1
-    });
 }
 
 #[test]

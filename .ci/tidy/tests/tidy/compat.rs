@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 const LIST: &str = "compat/protobuf.txt";
 /// Methods that no process of the latest release calls once its upgrade steps are taken.
-const REMOVED_METHODS: [&str; 1] = ["undb.v1.Control.CheckReplicaStop("];
+const REMOVED_METHODS: [&str; 2] = ["undb.v1.Control.CheckReplicaStop(", "undb.v1.Splits.Hold("];
 
 fn definitions() -> DescriptorPool {
     let folders = ["base/proto/proto", "base/gateway/proto", "base/relay/proto"].map(|dir| root().join(dir));

@@ -2,7 +2,7 @@
 
 use super::table::table_result;
 use super::{Done, unchanged};
-use crate::conversion::{is_converted, is_linked, restart};
+use crate::conversion::{is_converted, is_linked, is_primary, restart};
 use crate::{Feature, Reject, State};
 use undb_proto::v1::conversion_step::Step;
 use undb_proto::v1::{self, ErrorCode, SweepProgress, TableFormat, TableState};
@@ -26,12 +26,23 @@ impl State {
         })
     }
 
+    /// Makes clients use the names of keys, and has the shards refuse the tagged form.
+    fn raise_key_fence(&self, table: &mut v1::TableRecord, format: &mut TableFormat) {
+        if !table.hash_tags || format.has_key_fence {
+            return;
+        }
+        (format.has_key_fence, format.key_conversion) = (true, self.next_revision());
+        table.options_revision = self.next_revision();
+        // Versions become stamps, so a record that moves to another shard never gets a version that it has had before.
+        table.version_floor = table.version_floor.max(u64::from(!format.lacks_tagged_keys));
+    }
+
     pub(super) fn step_conversion(&mut self, op: v1::ConversionStep) -> Done {
         self.require(Feature::Conversions, "converting a table")?;
         let known = self.table(op.table_id).filter(|table| table.state() != TableState::TableDeleted);
         let missing =
             || Reject::new(ErrorCode::TableNotFound, format!("there is no table with id {}", op.table_id));
-        let known = known.cloned().ok_or_else(missing)?;
+        let mut known = known.cloned().ok_or_else(missing)?;
         let mut format = known.format.clone().unwrap_or_default();
         let has_begun = format.level >= FORMAT_LEVEL;
         let owner = format.progress.as_ref().map(|progress| progress.process);
@@ -39,12 +50,36 @@ impl State {
             Step::Begin(_) if !has_begun => {
                 format.level = FORMAT_LEVEL;
                 format.sweep_from_ms = if is_linked(&known) { 0 } else { self.now_ms + ROUTES_WITHIN_MS };
+                crate::splits::convert_hold(&mut known);
+                // The other sites must read both forms of a key before the primary moves any record.
+                if !is_linked(&known) || !is_primary(&known) {
+                    self.raise_key_fence(&mut known, &mut format);
+                }
             }
             Step::AllowSweep(_) if has_begun && format.sweep_from_ms == 0 => {
                 format.sweep_from_ms = self.now_ms + ROUTES_WITHIN_MS;
+                self.raise_key_fence(&mut known, &mut format);
             }
-            Step::Restart(_) if has_begun => restart(&mut format),
-            Step::Begin(_) | Step::AllowSweep(_) | Step::Restart(_) => return unchanged(table_result(known)),
+            Step::Restart(_) if has_begun => {
+                restart(&mut format);
+                format.sweep_from_ms = format.sweep_from_ms.min(self.now_ms);
+            }
+            Step::Surveyed(lacks_tagged_keys) if known.hash_tags && !format.has_key_fence => {
+                format.lacks_tagged_keys = lacks_tagged_keys;
+            }
+            Step::RestoreTags(_) if has_begun && crate::restore_fence(&known) != 0 => {
+                (known.hash_tags, format.has_key_fence, format.lacks_tagged_keys) = (true, false, false);
+                self.raise_key_fence(&mut known, &mut format);
+            }
+            Step::RestoreTags(_) => {
+                return Err(Reject::conflict(format!("table {} is not being restored", known.name)));
+            }
+            Step::FollowPrimary(_) if format.has_key_fence && !is_primary(&known) => known.hash_tags = false,
+            Step::Begin(_)
+            | Step::AllowSweep(_)
+            | Step::Restart(_)
+            | Step::Surveyed(_)
+            | Step::FollowPrimary(_) => return unchanged(table_result(known)),
             Step::Claim(process) => {
                 let is_due = (1..=self.now_ms).contains(&format.sweep_from_ms) && !is_converted(&known);
                 if !is_due || (format.claimed_until_ms > self.now_ms && owner != Some(process)) {
@@ -68,7 +103,7 @@ impl State {
             Step::Finish(SweepProgress { problem, .. }) => {
                 restart(&mut format);
                 if problem.is_empty() {
-                    format.converted_level = format.level;
+                    (format.converted_level, known.hash_tags) = (format.level, false);
                 } else {
                     format.sweep_from_ms = self.now_ms + RETRY_MS;
                 }

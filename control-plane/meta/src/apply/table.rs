@@ -60,6 +60,7 @@ impl State {
         (table.deleted_at_ms, table.purge_after_ms, table.deleted_clock_ms) = (0, 0, 0);
         table.purging = false;
         table.format = self.first_format();
+        table.hash_tags &= table.format.is_none();
         restart_if_restoring(&mut table);
         table.state = TableState::TableCreating as i32;
         for shard in &mut shards {
@@ -129,6 +130,7 @@ impl State {
             min_available: wanted.min_available,
             replication: wanted.replication,
             split_policy: wanted.split_policy,
+            has_split_hold: known.has_split_hold && !self.lifts_split_hold(wanted.split_policy),
             ..known.clone()
         };
         if altered == known {

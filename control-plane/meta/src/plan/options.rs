@@ -34,6 +34,7 @@ impl Planner<'_> {
                 restore_fence: crate::restore_fence(table),
                 link: role_of(table),
                 version_floor: table.version_floor,
+                has_key_fence: table.format.as_ref().is_some_and(|format| format.has_key_fence),
             };
             let reason = format!("the options of table {} have changed", table.name);
             self.push(Action::SetOptions { store_id: leader.store_id, request }, reason);

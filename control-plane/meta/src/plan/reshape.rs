@@ -36,6 +36,11 @@ const BEGUN_MAX: usize = 8;
 const RECORD_BYTES_MIN: u64 = 512;
 /// Between the bounds in [`Sizes`], a shard may fill one part in this many of the smallest disk that holds it.
 const SHARDS_PER_DISK_MIN: u64 = 64;
+/// While its StoreCluster has stores to spare, a table's first splits by load wait only until it is this old, and then half as long.
+const FIRST_SPLIT_AFTER_MS: u64 = 30_000;
+const FIRST_SHARDS_MAX: usize = 16;
+/// A leader with this many waiting requests is saturated. The first shards of a table share the number.
+const QUEUE_LEN_MIN: usize = 16;
 /// The left shard of a merge is written anew, and its writes wait for that.
 pub const MERGE_LEFT_BYTES_MAX: u64 = 4 * MERGE_BYTES_MAX;
 
@@ -150,13 +155,38 @@ impl<'a> Planner<'a> {
         leader.is_some_and(|leader| self.begin_split(record, &leader, true))
     }
 
-    fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>, is_large: bool) -> bool {
-        let (sizes, report, shard) = (&self.view.settings.sizes, leader.report, shard_of(record));
-        let (id, load) = (shard.shard_id, requests_per_s(report));
+    /// Returns how long a shard must have rested before its load splits it, or `None` if its load does not ask for that.
+    fn rest_for_load(&self, record: &v1::ShardRecord, report: &v1::ReplicaReport) -> Option<u64> {
+        let (state, sizes) = (self.view.state, &self.view.settings.sizes);
+        let queue_len = report.load.as_ref().map_or(0, |load| load.queue_len as usize);
         let is_busy = sizes.is_busy(report);
+        if sizes.split_requests_per_s == 0 || (!is_busy && queue_len < 2) {
+            return None;
+        }
+        let table = state.table(shard_of(record).table_id)?;
+        let is_usable = |store: &&v1::StoreRecord| {
+            store.store_cluster == table.store_cluster
+                && store.state() == v1::StoreState::StoreUp
+                && self.view.is_fresh(store.store_id)
+        };
+        let (shards, stores) =
+            (self.view.table_shards(table.table_id).len(), state.stores().filter(is_usable).count());
+        // If every store has a replica of every shard, a split spreads no writes, and makes transactions cost more.
+        let can_spread = stores > shards.max(table.replication as usize);
+        if can_spread && shards < FIRST_SHARDS_MAX && (is_busy || queue_len * shards >= QUEUE_LEN_MIN) {
+            return Some(sizes.split_load_after_ms.min(FIRST_SPLIT_AFTER_MS / shards.min(2) as u64));
+        }
+        (is_busy || (can_spread && queue_len >= QUEUE_LEN_MIN)).then_some(sizes.split_load_after_ms)
+    }
+
+    fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>, is_large: bool) -> bool {
+        let (report, shard) = (leader.report, shard_of(record));
+        let (id, load) = (shard.shard_id, requests_per_s(report));
         let is_inside = |key: &&Bytes| key[..] > *range_of(record).0 && keys_of(shard).contains(key);
         let median = report.load.as_ref().map(|load| &load.median_key).filter(is_inside);
-        let median = median.filter(|_| is_busy && self.has_rested(record, sizes.split_load_after_ms));
+        let median = median.filter(|_| {
+            self.rest_for_load(record, report).is_some_and(|rest_ms| self.has_rested(record, rest_ms))
+        });
         if (!is_large && median.is_none()) || is_reshaping(record) {
             return false;
         }

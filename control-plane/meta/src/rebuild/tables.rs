@@ -204,7 +204,9 @@ impl<'a> Known<'a> {
 
     fn uses_hash_tags(&self, table_id: u64) -> Option<bool> {
         let route = self.sources.routes().find(|route| route.table_id == table_id);
-        route.map(|route| route.hash_tags).or(self.hash_tags.get(&table_id).copied())
+        route
+            .map(|route| route.hash_tags || route.key_conversion != 0)
+            .or(self.hash_tags.get(&table_id).copied())
     }
 
     /// An administrator must either name the table as one without hash tags, or confirm the finding.

@@ -2,16 +2,12 @@
 
 use super::caller::{Caller, from_of};
 use super::login::Login;
-use futures::future::join_all;
 use rand::seq::IteratorRandom;
 use tonic::{Request, Response, Status};
-use undb_meta::conversion::{Need, unconverted};
+use undb_meta::conversion::{Need, key_conversion, unconverted};
 use undb_proto::v1::conversion_step::Step;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
-
-/// The most tables that one call begins to convert.
-const BEGUN_MAX: usize = 100;
 
 pub(super) struct Conversions(pub Login);
 
@@ -30,7 +26,8 @@ impl Conversions {
         let step = step.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the request names no step"))?;
         if let Some(user) = caller.user() {
             let state = self.0.callers.meta.state();
-            let table = state.table(table_id).filter(|_| matches!(step, Step::Restart(_)));
+            let table =
+                state.table(table_id).filter(|_| matches!(step, Step::Restart(_) | Step::RestoreTags(_)));
             self.0.require_rights(&state, user, &table.ok_or_else(only_for_proxies)?.name, from)?;
         }
         self.propose(table_id, step).await
@@ -41,19 +38,11 @@ impl Conversions {
             return Err(only_for_proxies());
         }
         let (state, now_ms) = (self.0.callers.meta.state(), undb_runtime::Clock::real().now_ms());
-        let first_step = |(table, need): (&v1::TableRecord, Need)| match need {
-            Need::Begin => Some((table.table_id, Step::Begin(v1::Empty {}))),
-            Need::AllowSweep => Some((table.table_id, Step::AllowSweep(v1::Empty {}))),
-            Need::Link | Need::Sweep { .. } => None,
-        };
-        let steps: Vec<_> = unconverted(&state).filter_map(first_step).take(BEGUN_MAX).collect();
         // A random choice keeps proxies from competing for one table, and a table that fails from blocking the others.
         let due = unconverted(&state)
             .filter(|(_, need)| matches!(need, Need::Sweep { from_ms } if *from_ms <= now_ms));
         let due = due.map(|(table, _)| table.table_id).choose(&mut rand::rng());
         drop(state);
-        // A step that fails is taken again by the next call.
-        join_all(steps.into_iter().map(|(table_id, step)| self.propose(table_id, step))).await;
         match due {
             Some(table_id) => self.propose(table_id, Step::Claim(process)).await,
             None => Ok(None),
@@ -68,8 +57,10 @@ fn only_for_proxies() -> v1::Error {
 fn response(result: Result<Option<v1::TableRecord>, v1::Error>) -> Response<v1::ConversionResponse> {
     Response::new(match result {
         Ok(table) => {
-            let v1::TableRecord { name, table_id, format, .. } = table.unwrap_or_default();
-            v1::ConversionResponse { error: None, table: name, table_id, format }
+            let table = table.unwrap_or_default();
+            let key_conversion = key_conversion(&table).map_or(0, |format| format.key_conversion);
+            let v1::TableRecord { name, table_id, format, .. } = table;
+            v1::ConversionResponse { error: None, table: name, table_id, format, key_conversion }
         }
         Err(error) => v1::ConversionResponse { error: Some(error), ..Default::default() },
     })

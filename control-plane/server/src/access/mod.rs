@@ -54,7 +54,6 @@ mod login;
 mod probe;
 mod reports;
 mod review;
-mod splits;
 
 pub use config::{Config, KubernetesConfig};
 
@@ -75,7 +74,6 @@ use undb_proto::v1;
 use undb_proto::v1::access_server::AccessServer;
 use undb_proto::v1::admin_server::AdminServer;
 use undb_proto::v1::conversions_server::ConversionsServer;
-use undb_proto::v1::splits_server::SplitsServer;
 use undb_proto::v1::tickets_server::TicketsServer;
 use undb_runtime::Shutdown;
 use undb_runtime::listen::Peer;
@@ -115,7 +113,7 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
     })
 }
 
-/// Adds Discover, Login and holds on splits. Admin is added by whoever knows where it is.
+/// Adds Discover, Login and Conversions. Admin is added by whoever knows where it is.
 pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &Shell) -> Routes {
     let meta = callers.meta.clone();
     let borrowed = identity::Borrowed::default();
@@ -136,15 +134,12 @@ pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &
     let ticket_ms = u64::from(config.ticket_seconds) * 1000;
     let login = Login { callers: callers.clone(), limits: limits.clone(), ticket_ms };
     let tickets = TicketsServer::new(login.clone()).max_decoding_message_size(QUESTION_BYTES_MAX);
-    let holds =
-        SplitsServer::new(splits::SplitHolds(login.clone())).max_decoding_message_size(QUESTION_BYTES_MAX);
     let conversions = ConversionsServer::new(conversions::Conversions(login.clone()));
     let service = AccessServer::new(WithTicket(login, Access(Discover { config, meta, borrowed, limits })))
         .max_decoding_message_size(QUESTION_BYTES_MAX);
     routes
         .add_service(callers.before(service, &shell.check))
         .add_service(callers.before(tickets, &shell.check))
-        .add_service(callers.before(holds, &shell.check))
         .add_service(callers.before(conversions, &shell.check))
 }
 

@@ -38,14 +38,26 @@ impl ReportForwarder {
     }
 }
 
+fn no_answer() -> v1::Error {
+    wire_error(ErrorCode::Unavailable, "cluster control does not answer")
+}
+
 #[tonic::async_trait]
 impl ReportSink for ReportForwarder {
     /// It never redirects, because the senders may be unable to reach cluster control.
     async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse {
         let Some(response) = self.forward(report).await else {
-            let error = Some(wire_error(ErrorCode::Unavailable, "cluster control does not answer"));
+            let error = Some(no_answer());
             return v1::ProcessReportResponse { error, ..Default::default() };
         };
         v1::ProcessReportResponse { owner_address: String::new(), ..response }
+    }
+
+    async fn survey(&self, request: v1::SurveyRequest) -> Result<v1::SurveyResponse, v1::Error> {
+        let forwarded = async {
+            let mut client = HealthClient::new(self.channel()?);
+            tokio::time::timeout(FORWARD_TIMEOUT, client.survey(request)).await.ok()?.ok()
+        };
+        forwarded.await.map(tonic::Response::into_inner).ok_or_else(no_answer)
     }
 }

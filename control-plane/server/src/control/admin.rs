@@ -217,7 +217,7 @@ impl Control {
         fence: u64,
         dry_run: bool,
     ) -> Result<Applied, v1::Error> {
-        let object = &self.place_if_system(object)?;
+        let object = &self.with_initial_shards(&self.place_if_system(object)?)?;
         // Also for a dry run: it must be refused for the same reasons as the real call.
         self.first_record(object)?;
         if !dry_run {

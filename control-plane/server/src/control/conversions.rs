@@ -1,12 +1,55 @@
-//! Describes the conversions of tables for the status. It is pure.
+//! Begins the conversions of tables, and describes them for the status (docs/internals/conversions.md).
 
+use super::shared::Control;
+use futures::future::join_all;
+use std::time::Duration;
 use undb_meta::State;
 use undb_meta::conversion::{Need, unconverted};
-use undb_proto::v1;
+use undb_proto::v1::conversion_step::Step;
+use undb_proto::v1::{self, meta_command::Op};
 use undb_types::FORMAT_LEVEL;
 
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The most steps that are proposed concurrently.
+const STEPS_MAX: usize = 100;
 /// The tables whose progress or problem is shown.
 const NAMED_MAX: usize = 10;
+
+/// Never returns. Without a proxy no conversion begins, because nobody could finish it.
+pub(super) async fn keep(control: Control) {
+    let mut settled_revision = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(epoch) = control.0.lease.held().filter(|_| control.has_proxy()) else { continue };
+        let state = control.0.meta.state();
+        let mut steps = control.0.surveys.lock().unrecorded(&state);
+        if steps.is_empty() && settled_revision != Some(state.revision()) {
+            steps = unconverted(&state).filter_map(first_step).collect();
+            settled_revision = steps.is_empty().then(|| state.revision());
+            // A step sends the shards new options.
+            steps.retain(|(table_id, _)| control.confirm_options(*table_id).is_ok());
+        }
+        drop(state);
+        let propose = |(table_id, step)| {
+            control
+                .0
+                .meta
+                .propose(epoch, Op::StepConversion(v1::ConversionStep { table_id, step: Some(step) }))
+        };
+        // A step that fails is taken again in the next round.
+        for part in steps.chunks(STEPS_MAX) {
+            join_all(part.iter().cloned().map(propose)).await;
+        }
+    }
+}
+
+fn first_step((table, need): (&v1::TableRecord, Need)) -> Option<(u64, Step)> {
+    match need {
+        Need::Begin => Some((table.table_id, Step::Begin(v1::Empty {}))),
+        Need::AllowSweep => Some((table.table_id, Step::AllowSweep(v1::Empty {}))),
+        Need::Link | Need::Sweep { .. } => None,
+    }
+}
 
 /// Adds notes about the progress, and a warning for each table in which a sweep has left a value unconverted.
 pub(super) fn describe(state: &State, now_ms: u64, status: &mut v1::StatusResponse) {

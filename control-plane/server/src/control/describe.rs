@@ -158,8 +158,11 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     if let fence @ 1.. = undb_meta::restore_fence(record) {
         status["restoreFence"] = fence.to_string().into();
     }
-    if !record.hash_tags {
+    if !undb_meta::conversion::uses_hash_tags(record) {
         status["literalKeys"] = true.into();
+    }
+    if undb_meta::conversion::key_conversion(record).is_some() {
+        status["convertingKeys"] = true.into();
     }
     if super::encryption::is_encrypted(view, &record.store_cluster) {
         status["encrypted"] = true.into();

@@ -102,8 +102,14 @@ fn needs_no_reports(view: &View<'_>, level: u32) -> bool {
 /// Takes the next step towards `level`, if all stores are ready for it. Returns true if it did.
 async fn raise(control: &Control, epoch: u64, level: u32) -> bool {
     let state = control.0.meta.state();
-    let Some(op) = control.view(&state, |view| next_step(view, level)) else { return false };
-    if is_held_below(&state, level) {
+    let op = control.view(&state, |view| next_step(view, level)).filter(|_| !is_held_below(&state, level));
+    let Some(op) = op else {
+        control.0.surveys.lock().postpone();
+        return false;
+    };
+    let needs_surveys =
+        level > MIN_SERVING_LEVEL && state.cluster().level_coming < level && control.has_proxy();
+    if needs_surveys && !control.0.surveys.lock().allow_finalization(&state, control.monotonic_ms()) {
         return false;
     }
     let kept = op.kept;

@@ -60,6 +60,7 @@ mod stopped;
 mod store_client;
 mod stores;
 mod strays;
+mod surveys;
 mod table_spec;
 mod takeover;
 pub(crate) mod usage;
@@ -136,6 +137,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
             health: health::HealthState::default(),
+            surveys: parking_lot::Mutex::default(),
             callers: Callers::start("control", meta.clone(), &shell.tasks),
             asks_for_token: shell.check.asks_for_token(),
             settings,
@@ -159,6 +161,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
         .spawn_until_end("control-reach", level::while_serving(control.clone(), takeover::yield_if_cut_off));
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-conversions", conversions::keep(control.clone()));
     shell.tasks.spawn_until_end(
         "control-system-tables",
         level::while_serving(control.clone(), usage::system::keep_placed),

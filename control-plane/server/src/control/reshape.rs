@@ -40,6 +40,9 @@ impl Control {
         }
         let is_hash = table.partitioning() == v1::Partitioning::Hash;
         let key = match request.hash_key {
+            None if is_hash && let Some(hash) = request.hash => {
+                bytes::Bytes::copy_from_slice(&hash.to_be_bytes())
+            }
             Some(key) if is_hash => {
                 shortest_separator(Partitioning::Hash, b"", &encode_key(Partitioning::Hash, &key, b""))
             }

@@ -34,6 +34,8 @@ pub(super) struct Inner {
     // Leaf lock. When a store last came with the ID of another store, and its refusal.
     pub reused_id: parking_lot::Mutex<Option<(std::time::Instant, String)>>,
     pub health: super::health::HealthState,
+    /// Leaf lock.
+    pub surveys: parking_lot::Mutex<super::surveys::Surveys>,
     pub log_marks: super::log_marks::LogMarks,
     /// Held during a forced recovery.
     pub recovering: tokio::sync::Mutex<()>,

@@ -10,6 +10,7 @@ use undb_spec::{Object, PartitioningType, SplitPolicy, StoreCluster, Table};
 use undb_types::{hash_split_points, split_point};
 
 const SHARDS_PER_TABLE_MAX: usize = 4096;
+const UNSPLITTABLE_SHARDS: u32 = 8;
 
 impl Control {
     /// Creates a table, or finds it created: idempotent by name and spec.
@@ -24,6 +25,7 @@ impl Control {
         table: &Table,
         fence: u64,
     ) -> Result<v1::TableRecord, v1::Error> {
+        let table = &self.with_initial_shards(table)?;
         let mut record = self.first_record(table)?;
         record.options.get_or_insert_default().restore_fence = fence;
         if self.awaits_stores() {
@@ -41,6 +43,21 @@ impl Control {
         let result = self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
         self.0.reports.stirred.notify_one();
         result.table.ok_or_else(|| wire_error(ErrorCode::Internal, "metadata did not create the table"))
+    }
+
+    /// Returns a new table with the number of its shards in its spec, because the default depends on the cluster.
+    pub(super) fn with_initial_shards(&self, table: &Table) -> Result<Table, v1::Error> {
+        let (state, sizes, mut table) = (self.0.meta.state(), &self.0.settings.sizes, table.clone());
+        let can_split = table.spec.split_policy != Some(SplitPolicy::Never)
+            && engine_in(&state, &table.spec.store_cluster)?.kind != undb_spec::EngineType::Sled
+            && (sizes.split_bytes > 0 || sizes.split_requests_per_s > 0);
+        // Until the upgrade is finalized, a rollback would reject a manifest that omits the number.
+        if table.spec.partitioning.kind == PartitioningType::Hash
+            && state.cluster().level >= undb_types::FORMAT_LEVEL
+        {
+            table.spec.partitioning.shards.get_or_insert(if can_split { 1 } else { UNSPLITTABLE_SHARDS });
+        }
+        Ok(table)
     }
 
     /// The record of a table that does not exist yet, without its id.
@@ -103,12 +120,14 @@ pub(super) fn reaches_replicas(known: &v1::TableRecord, table: &Table) -> bool {
 /// if the first release created the table, or if the metadata was rebuilt from the stores.
 pub(super) fn check_key_naming(known: &v1::TableRecord, table: &Table) -> Result<(), v1::Error> {
     let is_literal = !known.hash_tags;
-    if table.spec.literal_keys.is_none_or(|wanted| wanted == is_literal) {
+    // The field has no effect once a table stores, or is about to store, every key under its name.
+    let has_begun = known.format.as_ref().is_some_and(|format| format.level >= undb_types::FORMAT_LEVEL);
+    if has_begun || table.spec.literal_keys.is_none_or(|wanted| wanted == is_literal) {
         return Ok(());
     }
     let message = format!(
-        "spec.literalKeys: cannot be changed from {is_literal} to {}; the naming of a table's keys is fixed, so omit the \
-         field, or create another table and import into it",
+        "spec.literalKeys: cannot be changed from {is_literal} to {}; omit the field, because every table stores keys \
+         under their names once the upgrade is finalized",
         !is_literal
     );
     Err(wire_error(ErrorCode::InvalidArgument, message))
@@ -117,9 +136,12 @@ pub(super) fn check_key_naming(known: &v1::TableRecord, table: &Table) -> Result
 /// The record with all of a Table but its StoreCluster.
 pub(super) fn with_spec(known: &v1::TableRecord, table: &Table) -> v1::TableRecord {
     let (replication, ttl_ms) = (&table.spec.replication, table.spec.ttl_seconds.saturating_mul(1000));
-    let change_retention_ms = table.spec.change_retention_ms();
+    let (change_retention_ms, mut stored) = (table.spec.change_retention_ms(), table.clone());
+    if let Ok(Object::Table(old)) = undb_spec::parse_stored(&known.spec_json) {
+        stored.spec.partitioning.shards = stored.spec.partitioning.shards.or(old.spec.partitioning.shards);
+    }
     v1::TableRecord {
-        spec_json: Object::Table(table.clone()).to_json(),
+        spec_json: Object::Table(stored).to_json(),
         replication: replication.factor,
         min_available: replication.min_available(),
         split_policy: split_policy(table).into(),

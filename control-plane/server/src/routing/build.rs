@@ -6,7 +6,7 @@
 //! So the sum only grows, and does with each change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use undb_meta::{IdMap, State, route_number, splits};
+use undb_meta::{IdMap, State, conversion, route_number, splits};
 use undb_proto::v1;
 use undb_sdk::probe::ROUTE_NUMBER_SHIFT;
 use xxhash_rust::xxh3::Xxh3;
@@ -44,10 +44,15 @@ pub(super) fn table_route(
         stores: stores.into_iter().map(route_store).collect(),
         digest: 0,
         stale: false,
-        hash_tags: table.hash_tags,
+        hash_tags: conversion::uses_hash_tags(table),
+        key_conversion: conversion::key_conversion(table).map_or(0, |format| format.key_conversion),
+        expects_tagged_keys: table
+            .format
+            .as_ref()
+            .is_some_and(|format| format.has_key_fence && !format.lacks_tagged_keys),
         is_tracked: table.options.as_ref().is_some_and(|options| options.change_retention_ms > 0),
         link: table.link.as_ref().and_then(|link| link.role).map(|role| v1::LinkRole { fence: 0, ..role }),
-        has_split_hold: splits::hold_is_in_effect(table, records.iter().copied()),
+        has_split_hold: true,
         splits_blocked: splits::are_blocked(table),
         format_level: table.format.as_ref().map_or(0, |format| format.level),
         converted_level: table.format.as_ref().map_or(0, |format| format.converted_level),
@@ -115,13 +120,14 @@ pub(super) fn is_whole(route: &v1::TableRoute) -> bool {
 /// What changed between two routes of one table; `None` when a snapshot is the shorter way.
 pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::RouteDelta> {
     let same = |r: &v1::TableRoute| {
-        let splits = (r.has_split_hold, r.splits_blocked);
+        let keys = (r.hash_tags, r.key_conversion, r.expects_tagged_keys);
         (
             r.table_id,
             r.version.map(|v| v.incarnation),
             r.is_tracked,
             r.link,
-            splits,
+            r.splits_blocked,
+            keys,
             r.format_level,
             r.converted_level,
         )

@@ -111,6 +111,7 @@ impl ShardAdmin {
             revision: request.revision,
             ttl_ms: request.ttl_ms,
             restore_fence: request.restore_fence,
+            has_key_fence: request.has_key_fence,
         };
         if open.machine.options.lock().revision >= options.revision {
             return Ok(());

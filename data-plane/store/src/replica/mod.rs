@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod changed;
 pub(crate) mod clock_bound;
 pub(crate) mod factory;
+pub(crate) mod key_fence;
 pub(crate) mod lease_holders;
 pub(crate) mod load;
 pub(crate) mod locks;

@@ -224,7 +224,7 @@ async fn kill_during(
     let copies = matches!(command, Command::Rename | Command::Copy);
     let rehearse = |kind: &'static str| {
         let script = Script { command, kind, size, expire_at_ms };
-        // Keys with a hash tag are stored in another form. Two keys need one, because the table may split.
+        // An earlier release stores keys with a hash tag in another form.
         let is_tagged = rng.random() || copies;
         Trial::rehearse(site, script, is_tagged, rng.random_range(0.05..1.0))
     };

@@ -27,7 +27,6 @@ pub const OCCASIONAL: &str = "occasional";
 pub const STAGGERED_CRASH: &str = "staggered-crash";
 /// The sites use TLS and tokens, and their certificate is renewed in every round.
 const TLS: &str = "tls";
-const LITERAL_KEYS: &str = "literal-keys";
 const FAULTS_PER_ROUND: usize = 3;
 /// One of this many seeds makes each occasional choice.
 const SEEDS_PER_OCCASION: u64 = 4;
@@ -218,7 +217,7 @@ pub fn names() -> Vec<&'static str> {
             pipelines::NAME,
             large_commands::NAME,
         ])
-        .chain([OCCASIONAL, STAGGERED_CRASH, TLS, LITERAL_KEYS])
+        .chain([OCCASIONAL, STAGGERED_CRASH, TLS])
         .chain(choices)
         .collect()
 }
@@ -226,7 +225,7 @@ pub fn names() -> Vec<&'static str> {
 /// Returns everything that `--with` accepts.
 pub fn occasional_names() -> Vec<&'static str> {
     let choices = occasional_faults().map(|kind| name(&kind)).chain(EXTRA_OPERATIONS.iter().map(name));
-    choices.map(|name| &*name.leak()).chain([STAGGERED_CRASH, TLS, LITERAL_KEYS]).collect()
+    choices.map(|name| &*name.leak()).chain([STAGGERED_CRASH, TLS]).collect()
 }
 
 fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
@@ -313,8 +312,9 @@ impl Plan {
         self.has_occasional(TLS)
     }
 
-    pub fn has_literal_keys(&self) -> bool {
-        self.has_occasional(LITERAL_KEYS)
+    /// Returns true if the tables begin with hash tags, and are converted during the run.
+    pub fn converts_keys(&self) -> bool {
+        self.options.upgrade_from.is_some()
     }
 
     fn occasional_site(&self, name: &str) -> Option<usize> {
@@ -580,11 +580,7 @@ impl fmt::Display for Plan {
             self.layout,
             self.workloads.join(" ")
         )?;
-        let settings = [
-            (SMALL_CATCH_UP, self.has_small_catch_up()),
-            (TLS, self.has_tls()),
-            (LITERAL_KEYS, self.has_literal_keys()),
-        ];
+        let settings = [(SMALL_CATCH_UP, self.has_small_catch_up()), (TLS, self.has_tls())];
         settings.iter().filter(|(_, is_on)| *is_on).try_for_each(|(name, _)| write!(f, ", {name}"))?;
         self.sites.iter().zip(SITE_NAMES).enumerate().try_for_each(|(number, (site, name))| {
             write!(f, "\n  {name}: {site:?}\n    fast path: {}", fast_path::describe(self, number))?;
@@ -627,7 +623,6 @@ mod tests {
         seen.extend(plan.has_small_catch_up().then(|| SMALL_CATCH_UP.into()));
         seen.extend(plan.has_overload(0).then(|| OVERLOAD.into()));
         seen.extend(plan.has_tls().then(|| TLS.into()));
-        seen.extend(plan.has_literal_keys().then(|| LITERAL_KEYS.into()));
         for round in
             (0..4).flat_map(|number| plan.extra_rounds(number).into_iter().chain([plan.round(number)]))
         {

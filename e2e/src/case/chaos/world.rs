@@ -131,13 +131,10 @@ impl World {
                 (LEDGER, _) => json!({"type": "hash", "shards": ledger::SHARDS}),
                 _ => json!({"type": "hash", "shards": plan.shards}),
             };
-            let mut spec = json!({
+            let spec = json!({
                 "storeCluster": STORE_CLUSTER, "replication": {"factor": plan.factor}, "partitioning": partitioning,
                 "changes": {},
             });
-            if self.plan.has_literal_keys() && *table != GRAPH {
-                spec["literalKeys"] = true.into();
-            }
             let object = manifest("Table", table, spec);
             eventually("a new table", async || site.admin.apply(&object, false).await).await?;
         }

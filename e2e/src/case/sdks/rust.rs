@@ -60,7 +60,7 @@ impl RustAdapter {
         if let Some(response) = administer(client, name, request).await? {
             return Ok(response);
         }
-        let table = open(client, name, request).await?.reading(match request["stale_ms"].as_i64() {
+        let table = client.table(name).await?.reading(match request["stale_ms"].as_i64() {
             None => Consistency::Linearizable,
             Some(ms) => u64::try_from(ms)
                 .map_or(Consistency::Any, |ms| Consistency::BoundedStale(Duration::from_millis(ms))),
@@ -161,11 +161,6 @@ impl RustAdapter {
     }
 }
 
-async fn open(client: &Client, name: &str, request: &Value) -> Result<Table> {
-    let table = client.table(name).await?;
-    Ok(if request["tagged"] == true { table.tagged() } else { table })
-}
-
 /// Reads each key with a get of its own, so that only the snapshot keeps them consistent. Dropping it closes it.
 async fn read_snapshot(client: &Client, table: &Table, request: &Value) -> Result<Value> {
     let (snapshot, mut records) = (client.snapshot(&[table]).await?, Vec::new());
@@ -219,7 +214,7 @@ async fn transact(client: &Client, table: &Table, locks: &Locks, request: &Value
                 locks.fence(&tx, step)?;
                 continue;
             }
-            let used = open(client, step["table"].as_str().unwrap_or(table.name()), step).await?;
+            let used = client.table(step["table"].as_str().unwrap_or(table.name())).await?;
             reads.extend(run_step(&tx, &used, step).await?);
         }
         let run = runs.fetch_add(1, Ordering::Relaxed) + 1;

@@ -172,7 +172,7 @@ impl Follower<'_> {
     }
 
     async fn open(&self, name: &str, source: &Source) -> Result<Open> {
-        let table = self.client.table(name).await?;
+        let table = self.client.table(name).await?.with_stored_keys();
         if table.id() != source.table_id {
             return Err(undb_sdk::Error::TableNotFound { table: name.into() }.into());
         }

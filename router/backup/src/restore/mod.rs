@@ -285,7 +285,8 @@ impl Restoring<'_> {
         if self.needs_encryption(done) && !state.is_encrypted() {
             return Err(target::unencrypted_target(table.name()));
         }
-        if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
+        let can_convert = table.format_level() >= undb_types::FORMAT_LEVEL && !table.hash_tags();
+        if !can_convert && table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
             return Err(Error::Invalid(format!(
                 "table {} and the table in the backup differ in spec.literalKeys, so proxies would not find keys with a \
                  {{tag}}; restore under another name with --as, or add --ignore-hash-tags if there are no such keys",
@@ -405,9 +406,8 @@ impl Restoring<'_> {
             self.pacer.patiently(|| self.fence.lift(seen, "")).await?;
         }
         let left = left?;
-        // Before the first record: the table may be large enough to split as soon as it is filled.
-        if done.splits_blocked && !table.splits_blocked() {
-            table.hold_splits().await?;
+        if done.hash_tags && !table.hash_tags() && !self.wanted.ignores_hash_tags {
+            self.pacer.patiently(|| async { Ok(table.expect_tagged_keys().await?) }).await?;
         }
         filling.fill(left).await
     }

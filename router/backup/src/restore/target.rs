@@ -49,6 +49,12 @@ pub(super) fn adapted(stored: TableObject, done: &TableDone, wanted: &Restore) -
         // An older control plane has saved the field without applying it.
         object.spec.literal_keys = None;
     }
+    if object.spec.partitioning.kind == PartitioningType::Hash {
+        object.spec.partitioning.shards = Some(object.spec.partitioning.shard_count());
+    }
+    if done.splits_blocked {
+        object.spec.split_policy = Some(undb_spec::SplitPolicy::Never);
+    }
     if let Some(store_cluster) = &wanted.store_cluster {
         object.spec.store_cluster = store_cluster.clone();
     }
@@ -196,7 +202,7 @@ pub(super) async fn open(client: &Client, name: &str) -> Result<Option<(Table, T
     let Some(state) = TableState::find(client, name).await? else { return Ok(None) };
     match client.table(name).await {
         Ok(table) if table.id() == state.table_id => {
-            Ok(Some((table.with_restore_fence(RESTORE_INSPECTION), state)))
+            Ok(Some((table.with_stored_keys().with_restore_fence(RESTORE_INSPECTION), state)))
         }
         Err(error) if error.code() != ErrorCode::TableNotFound => Err(error.into()),
         _ => Err(Error::unavailable(format!("table {name} has no route yet"))),

@@ -125,6 +125,7 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
                     parent: None,
                     created_ms,
                     is_encrypted,
+                    had_hash_tags: status["literalKeys"] != true || status["convertingKeys"] == true,
                 },
             );
         }
@@ -315,7 +316,7 @@ impl Taking<'_> {
 
     async fn open(&self, wanted: &TableHead) -> Result<Table> {
         let error = match self.client.table(&wanted.name).await {
-            Ok(table) => return Ok(table),
+            Ok(table) => return Ok(table.with_stored_keys()),
             Err(error) => error,
         };
         // A router may not have heard of it yet.
@@ -426,7 +427,7 @@ impl Taking<'_> {
             parts.iter().map(|part| part.moment_ms).max().filter(|_| changes_from_ms > 0).unwrap_or(0);
         let (index, bytes) = self.place.add(self.head, Body::of(&Index { parts })).await?;
         let size = Size { written_bytes: size.written_bytes.saturating_add(bytes), ..size };
-        let (name, hash_tags) = (wanted.name.clone(), table.hash_tags());
+        let (name, hash_tags) = (wanted.name.clone(), wanted.had_hash_tags || table.hash_tags());
         let splits_blocked = table.splits_blocked();
         let split_keys = match table.partitioning() {
             Partitioning::Range if splits_blocked => crate::boundaries::as_split_keys(&table.shard_ranges()),

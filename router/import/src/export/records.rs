@@ -14,7 +14,8 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::path::PathBuf;
 use undb_rdb::{FileChecksum, KeyEncoder, StreamEncoding, Value};
 use undb_redis::export::{ReadError, ValueReader, read_again, unconfirmed_hashes};
-use undb_redis::{RedisPart, Selection, is_redis_top, stored_key};
+use undb_redis::{RedisPart, is_redis_top, stored_key};
+use undb_sdk::hash_tags::Selection;
 use undb_sdk::{ErrorCode, Key, Record, Span, Table, Turn, TurnMode};
 use undb_terminal::bytes_text::escaped;
 
@@ -59,7 +60,6 @@ pub struct Options {
     /// Without it, a stream whose two encodings differ is an omission.
     pub stream_encoding: Option<StreamEncoding>,
     pub span: Span,
-    pub skips_tagged: bool,
     /// All records are of one moment.
     pub is_snapshot: bool,
     /// An omission is counted, instead of stopping the export.
@@ -160,7 +160,7 @@ async fn export_records(
     to: &mut dyn Write,
     on_progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
-    let selection = Selection::new(table.clone(), options.span.clone(), options.skips_tagged)?;
+    let selection = Selection::new(table.clone(), options.span.clone())?;
     let out = Output { to, checksum: (options.format == Format::Rdb).then(FileChecksum::default) };
     let mut export = Export { table, selection, options, out, open_line: None, summary: Summary::default() };
     if options.format == Format::Rdb {

@@ -148,8 +148,10 @@ pub fn is_wanted(args: &Args) -> Outcome<bool> {
 /// Imports all inputs.
 pub async fn run(args: &Args, cluster: undb_sdk::Options, table_name: &str) -> Outcome {
     let rejected_path = rejected_path(args)?;
-    let (table, identity) = TargetIdentity::pin(&Client::connect(cluster).await?.table(table_name).await?);
+    let client = Client::connect(cluster).await?;
+    let (table, identity) = TargetIdentity::pin(&client.table(table_name).await?);
     let (inputs, mut slots) = check_inputs(args).await?;
+    crate::presplit::split_for(&client.admin(), &table, &args.file).await;
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     let mut load = Load::new(table.clone(), writing, rejected_path, stop_on_signal())?;
     if inputs.len() > 1 && !args.last_wins {

@@ -71,9 +71,9 @@ pub struct Args {
     /// Create the table if it does not exist
     #[arg(long)]
     create_table: bool,
-    /// Number of shards of a newly created table
-    #[arg(long, default_value_t = 6, value_name = "N", requires = "create_table")]
-    shards: u32,
+    /// Initial number of shards of a newly created table [default: by the size of the input]
+    #[arg(long, value_name = "N", requires = "create_table")]
+    shards: Option<u32>,
     /// Maximum number of concurrent batches [default: automatic]
     #[arg(long, value_name = "N", value_parser = count(10_000))]
     concurrency: Option<usize>,
@@ -140,7 +140,7 @@ impl Totals {
 }
 
 /// Creates a hash table with this name and number of shards, and waits until it is ready.
-pub type CreateTable = for<'a> fn(&'a Admin, &'a str, u32) -> BoxFuture<'a, undb_sdk::Result<()>>;
+pub type CreateTable = for<'a> fn(&'a Admin, &'a str, Option<u32>) -> BoxFuture<'a, undb_sdk::Result<()>>;
 
 /// An import that has reached the end of all its files. Its checkpoints remain until [`Loaded::finish`].
 pub struct Loaded {
@@ -197,6 +197,7 @@ async fn run(args: Args, cluster: undb_sdk::Options, create_table: CreateTable) 
     let (table, identity) = TargetIdentity::pin(&table);
     let inputs = mapping.parts.iter().map(|part| part.file.path.clone()).chain([path.to_owned()]);
     let inputs: Vec<PathBuf> = inputs.collect();
+    crate::presplit::split_for(&client.admin(), &table, &inputs).await;
     let ledgers =
         parts.iter().map(|part| ledger(&args, *part, &inputs, client.cluster_id(), identity.id, begin));
     let mut ledgers = ledgers.collect::<Outcome<Vec<_>>>()?;

@@ -203,20 +203,16 @@ pub(super) async fn write(
     mutations: Vec<Mutation>,
     key: Option<IdempotencyKey>,
 ) -> Result<WriteOutcome, Refused> {
-    let mutations: Vec<Mutation> = mutations.into_iter().map(|mutation| stored(table, mutation)).collect();
-    if !mutations.iter().all(|mutation| table.same_shard(mutations[0].key(), mutation.key())) {
-        let checked =
-            mutations.iter().try_for_each(|mutation| mutation.key().encode(table.partitioning()).map(drop));
-        checked.map_err(Failure::from)?;
-        return Err(bad(if table.hash_tags() {
-            "the keys of a batch must be in one shard; keys with the same hash tag always are, as in {user:1}:name and {user:1}:age; for other keys, use /v1/commit"
-        } else {
-            "the keys of a batch must be in one shard, and a hash tag does not ensure that in a table with literal keys; use /v1/commit"
-        }));
+    let table = layout::writer_of(table, mutations.iter().map(Mutation::key)).for_application();
+    loop {
+        let had_tags = table.hash_tags();
+        let batch = mutations.iter().map(|mutation| stored(&table, mutation.clone())).collect();
+        match idempotent::write(shared, who, &table, batch, key.clone()).await {
+            Err(WriteError::Failed(error, _)) if had_tags && table.has_left_hash_tags(error.code()).await => {
+            }
+            written => return written.map_err(refusal),
+        }
     }
-    idempotent::write(shared, who, &table.clone().for_application(), mutations.into_iter().collect(), key)
-        .await
-        .map_err(refusal)
 }
 
 pub(super) fn refusal(failed: WriteError) -> Refused {

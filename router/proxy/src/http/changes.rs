@@ -1,9 +1,9 @@
 //! The change stream of a table, as one JSON object per line (docs/develop/change-streams.md).
 
-use super::scan::{TaggedKeys, may_read, put_bytes};
+use super::scan::{may_read, put_bytes};
+use super::tagged_keys::TaggedKeys;
 use super::{Asked, Client, Refused, bad};
 use crate::Failure;
-use crate::selection::{Selection, SelectionWatch, WatchStart};
 use crate::server::Shared;
 use crate::users::Who;
 use crate::watchers::{PROGRESS_INTERVAL, ResponsePermit, STALL_TIMEOUT, WatcherPermit};
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use undb_sdk::hash_tags::{Selection, SelectionWatch, WatchStart};
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
 use undb_types::redis_kind;
 
@@ -56,10 +57,9 @@ pub async fn changes(
     let from = start(&query, body).await?;
     let table = keys.sdk_table()?;
     let span = Span::Prefix(query.prefix.clone().into());
-    let selection = Selection::new(table, span, query.tagged == TaggedKeys::None)
-        .map_err(Failure::from)?
-        .for_application();
-    let stream = selection.watch(from, may_read(&who, &name, b"").await?).await.map_err(Failure::from)?;
+    let selection = Selection::new(table, span).map_err(Failure::from)?.for_application();
+    let may_search = query.tagged != TaggedKeys::None && may_read(&who, &name, b"").await?;
+    let stream = selection.watch(from, may_search).await.map_err(Failure::from)?;
     if stream.is_wide() {
         shared.watchers.admit_wide(&mut permit)?;
     }

@@ -63,7 +63,7 @@ pub(super) async fn commit(
         let table =
             written.table.take().filter(|name| !name.is_empty()).ok_or_else(|| invalid("give table"))?;
         let mutation = written.into_mutation().map_err(|why| invalid(&why))?;
-        committer.add_write(&table, |table| stored(table, mutation)).await?;
+        committer.add_write(&table, |table| stored(&table.at_primary(), mutation)).await?;
     }
     Ok(match committer.run(key, return_results, began_ms).await.map_err(refusal)? {
         CommitOutcome::Committed { version, changes } => {

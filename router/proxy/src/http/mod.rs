@@ -229,7 +229,7 @@ async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, R
 
 async fn open_in_snapshot(shared: &Shared, who: &Who, table: &str, token: &str) -> Result<Context, Refused> {
     let at_snapshot = Box::pin(crate::snapshots::table(shared, who, token, table)).await?;
-    Ok(confined(shared, who, table, crate::keyspace_of(at_snapshot)))
+    Ok(confined(shared, who, table, crate::layout::keyspace_of(at_snapshot)))
 }
 
 fn confined(shared: &Shared, who: &Who, table: &str, whole: Arc<dyn Keyspace>) -> Context {

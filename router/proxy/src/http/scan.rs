@@ -1,8 +1,8 @@
 //! Pages of a table's records, in JSON.
 
-use super::checked::{ScanReader, wants_checks};
+use super::checked::{self, wants_checks};
 use super::json::counted_response;
-use super::tagged_keys::{LargeTables, Search};
+use super::tagged_keys::{LargeTables, SEARCH_CURSOR, TaggedKeys, TaggedScan};
 use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::Failure;
 use crate::collection::PagedString;
@@ -19,14 +19,10 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use undb_access::Verb;
-use undb_sdk::Record;
+use undb_sdk::{Check, Record};
 use undb_types::redis_kind;
 
 const NOT_OURS: &str = "the cursor is not valid";
-/// Begins the cursors of the search for tagged keys. The dot is not part of the base64 alphabet.
-const TAGGED_CURSOR: &str = "t.";
-const INCOMPLETE: &str = "keys with a hash tag may be missing, because the table is too large to search for them by \
-                          default; add tagged=all to search the whole table, or tagged=none if there are no such keys";
 const SCAN_LIMIT: usize = 100;
 const SCAN_LIMIT_MAX: usize = 10_000;
 
@@ -57,14 +53,13 @@ pub struct ScanPath {
     snapshot: Option<String>,
 }
 
-/// How far a prefix scan searches for keys that are stored under a hash tag.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum TaggedKeys {
-    #[default]
-    Auto,
-    All,
-    None,
+/// What one request has read.
+#[derive(Default)]
+pub(super) struct Page {
+    pub found: Vec<Found>,
+    pub cursor: Option<String>,
+    pub checks: Vec<Check>,
+    pub warning: Option<&'static str>,
 }
 
 /// What may be asked for.
@@ -113,14 +108,14 @@ pub async fn scan(
 ) -> Result<Response, Refused> {
     let with_checks = wants_checks(query.check, query.stale_ms.as_deref())?;
     let cx = open_reading(&shared, &who, &table, snapshot, query.stale_ms, with_checks).await?;
-    let mut reader = ScanReader::new(&cx, with_checks)?;
-    let tagged_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(TAGGED_CURSOR));
-    let is_searching = tagged_cursor.is_some();
-    let cursor =
-        tagged_cursor.or(query.cursor.as_deref()).map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
-    let cursors = Cursors(cx.whole.table().map(|table| table.pinned()));
-    let mut from =
-        cursor.map_err(|_| bad(NOT_OURS))?.map(|cursor| cursors.position(cursor.into())).transpose()?;
+    let cx = cx.at_primary_if(with_checks);
+    let search_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(SEARCH_CURSOR));
+    let is_searching = search_cursor.is_some();
+    let cursor = search_cursor.or(query.cursor.as_deref()).map(|cursor| URL_SAFE_NO_PAD.decode(cursor));
+    let cursor = cursor.transpose().map_err(|_| bad(NOT_OURS))?.map(Bytes::from);
+    let served = cx.whole.table().map(|table| if with_checks { table.at_primary() } else { table });
+    let cursors = Cursors(served.as_ref().map(undb_sdk::Table::pinned));
+    let from = cursor.clone().map(|cursor| cursors.position(cursor)).transpose()?;
     let prefix = super::key::text_or_base64("prefix", query.prefix, query.prefix_base64)
         .map_err(|why| bad(&why))?
         .unwrap_or_default();
@@ -128,52 +123,46 @@ pub async fn scan(
     who.may_read_all(&table, &prefix).await?;
     let (values, limit) =
         (query.values != Some(false), query.limit.unwrap_or(SCAN_LIMIT).clamp(1, SCAN_LIMIT_MAX));
-    let (mut page, mut cursor, mut is_incomplete) = (Vec::new(), None, false);
-    if !is_searching {
-        let begins = undb_types::key_prefix(&prefix);
-        if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
-            return Err(bad(NOT_OURS));
+    let is_foreign = from.as_ref().is_some_and(|from| !from.starts_with(&undb_types::key_prefix(&prefix)));
+    if who.user.is_some() && is_foreign && !is_searching {
+        return Err(bad(NOT_OURS));
+    }
+    let page = match served.clone().filter(|table| table.hash_tags() && (with_checks || !prefix.is_empty())) {
+        Some(table) => {
+            let (cursor, extent, large_tables) =
+                (cursor.map(|at| (at, is_searching)), query.tagged, &*large_tables);
+            Box::pin(
+                TaggedScan { table, prefix, cursor, limit, values, with_checks, extent, large_tables }
+                    .page(&who),
+            )
+            .await?
         }
-        let walk =
-            Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts: true, pattern: None };
-        let (found, next) = reader.walk_named(walk, limit).await?;
-        (page, cursor) = (found, cursors.after_read(next).await?);
-    }
-    let search = Search::of(&prefix).filter(|_| cursor.is_none() && query.tagged != TaggedKeys::None);
-    if let Some(search) = search.filter(|_| reader.has_tags())
-        && may_read(&who, &table, &search.tag).await?
-    {
-        let is_bounded = query.tagged == TaggedKeys::Auto;
-        if is_bounded && !is_searching && search.reads_whole_table() && large_tables.contains(&table) {
-            is_incomplete = true;
-        } else {
-            // A page that is already full gets one more record, so that a scan without tagged keys needs no further page.
-            let matches =
-                search.page(&mut reader, from, limit.saturating_sub(page.len()).max(1), values).await?;
-            is_incomplete = is_bounded && matches.is_cut_short;
-            if is_incomplete && search.reads_whole_table() {
-                large_tables.insert(&table);
-            }
-            page.extend(matches.found);
-            let next = matches.next.filter(|_| !is_incomplete);
-            cursor = cursors.after_read(next).await?.map(|next| format!("{TAGGED_CURSOR}{next}"));
+        None if is_searching => {
+            return Err(bad(
+                "the table's keys have been converted since this cursor was made; start again without it",
+            ));
         }
-    }
-    if is_incomplete && with_checks {
-        return Err(bad(INCOMPLETE));
-    }
-    let mut records: Vec<Value> = page.iter().filter_map(|found| query.encoding.show(found)).collect();
+        None => {
+            let walk = Walk { from, prefix, values, skips_parts: true, pattern: None };
+            let ((found, next), checks) = match with_checks {
+                true => checked::walk(&cx.whole.sdk_table()?.at_primary(), walk, limit).await?,
+                false => (cx.keys.walk(walk, limit).await?, Vec::new()),
+            };
+            Page { found, cursor: cursors.after_read(next).await?, checks, warning: None }
+        }
+    };
+    let mut records: Vec<Value> = page.found.iter().filter_map(|found| query.encoding.show(found)).collect();
     if query.values == Some(false) {
         records.iter_mut().filter_map(Value::as_object_mut).for_each(|record| drop(record.remove("value")));
     }
-    let mut page = json!({"encoding": query.encoding.name(), "records": records, "cursor": cursor});
-    if is_incomplete {
-        page["warning"] = INCOMPLETE.into();
+    let mut shown = json!({"encoding": query.encoding.name(), "records": records, "cursor": page.cursor});
+    if let Some(warning) = page.warning {
+        shown["warning"] = warning.into();
     }
-    if with_checks {
-        page["checks"] = reader.checks.into();
+    if let Some(table) = served.filter(|_| with_checks) {
+        shown["checks"] = page.checks.iter().map(|check| checked::token(&table, check)).collect();
     }
-    counted_response(&page, &cx.unwritten)
+    counted_response(&shown, &cx.unwritten)
 }
 
 /// Returns true if the client may read all hash keys with a prefix. Unlike a refusal, a no is not audited.

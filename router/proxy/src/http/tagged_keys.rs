@@ -1,187 +1,125 @@
-//! The second part of a prefix scan, which finds the keys that a hash tag has put elsewhere in the table.
+//! Scans a table that still stores keys under their hash tags, because its upgrade is not finalized.
 //!
-//! The key `user:{2}:cart` is stored under `2`, outside the range of the prefix `user:` (see `layout`).
-//!
-//! | The prefix has | The search reads |
-//! |---|---|
-//! | A whole tag, as in `user:{2}:` | Only the matching keys of that tag |
-//! | An open tag, as in `user:{2` | The keys, without values, of the hash keys that begin like the tag |
-//! | No tag, as in `user:` | The keys, without values, of the whole table |
-//!
-//! One request reads a bounded number of keys. Unless the client has asked for all tagged keys, the scan then ends with a
-//! warning, and scans of that table skip the search for a while.
+//! A prefix needs a search for the keys that a tag has put elsewhere. As in the proxies of the previous release, that search ends with
+//! a warning after 100,000 keys, and the parameter `tagged` changes this.
 
-use super::checked::ScanReader;
+use super::scan::{Page, may_read};
+use super::{Refused, bad};
 use crate::Failure;
-use crate::keyspace::{Fields, Found, Keyspace, Moments, Walk};
-use crate::layout::{named, placed};
-use crate::selection::TagPrefix;
+use crate::keyspace::Found;
+use crate::users::Who;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Deserialize;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_sdk::Key;
-use undb_types::{Partitioning, encode_key, key_prefix, redis_kind};
+use undb_sdk::hash_tags::{Selection, SelectionScan};
+use undb_sdk::{Span, Table};
 
-/// One request reads at most this many keys, in at most this many calls to the stores.
-pub(super) const KEYS_MAX: usize = 100_000;
-const READS_MAX: usize = 64;
-const READ_LEN: usize = 10_000;
-/// A page ends after this many matches, or this many bytes of values.
-const MATCHES_MAX: usize = 1000;
-const PAGE_BYTES: usize = 1 << 20;
+/// Begins the cursors of the search. The dot is not part of the base64 alphabet.
+pub(super) const SEARCH_CURSOR: &str = "t.";
+const KEYS_MAX: u64 = 100_000;
 const SKIP_FOR: Duration = Duration::from_secs(600);
+const INCOMPLETE: &str = "keys with a hash tag may be missing, because the table is too large to search for them; finalize \
+                          the upgrade, or add tagged=all until then";
+
+/// How far a scan searches. It has no effect on a table without hash tags.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum TaggedKeys {
+    #[default]
+    Auto,
+    All,
+    None,
+}
 
 /// The tables in which a search of the whole table has lately reached its bound. Leaf lock.
 #[derive(Default)]
 pub(super) struct LargeTables(Mutex<HashMap<String, Instant>>);
 
 impl LargeTables {
-    pub fn contains(&self, table: &str) -> bool {
+    fn contains(&self, table: &str) -> bool {
         self.0.lock().get(table).is_some_and(|since| since.elapsed() < SKIP_FOR)
     }
 
-    pub fn insert(&self, table: &str) {
+    fn insert(&self, table: &str) {
         let mut tables = self.0.lock();
         tables.retain(|_, since| since.elapsed() < SKIP_FOR);
         tables.insert(table.to_owned(), Instant::now());
     }
 }
 
-/// The search for the tagged keys with one prefix.
-pub(super) struct Search {
-    prefix: Bytes,
-    /// What the tags of these keys begin with.
-    pub tag: Bytes,
-    /// The prefix contains the whole tag.
-    is_whole_tag: bool,
+/// One request of a scan, whose prefix the client may read.
+pub(super) struct TaggedScan<'a> {
+    pub table: Table,
+    pub prefix: Bytes,
+    /// The decoded cursor, and whether it belongs to the search.
+    pub cursor: Option<(Bytes, bool)>,
+    pub limit: usize,
+    pub values: bool,
+    pub with_checks: bool,
+    pub extent: TaggedKeys,
+    pub large_tables: &'a LargeTables,
 }
 
-/// What one request has found.
-#[derive(Default)]
-pub(super) struct Matches {
-    pub found: Vec<Found>,
-    /// Where the search continues, unless it is complete.
-    pub next: Option<Bytes>,
-    /// The search has stopped at its bound, and not because the page is full.
-    pub is_cut_short: bool,
-}
-
-impl Search {
-    /// Returns `None` if the prefix's own range has all keys that begin with it.
-    pub fn of(prefix: &Bytes) -> Option<Self> {
-        TagPrefix::of(prefix).map(|tag| Self {
-            prefix: prefix.clone(),
-            tag: tag.bytes,
-            is_whole_tag: tag.is_whole,
-        })
-    }
-
-    pub fn reads_whole_table(&self) -> bool {
-        self.tag.is_empty()
-    }
-
-    /// Returns up to `limit` keys under their Redis names.
-    pub async fn page(
-        &self,
-        reader: &mut ScanReader,
-        from: Option<Bytes>,
-        limit: usize,
-        values: bool,
-    ) -> Result<Matches, Failure> {
-        let mut matches = match self.is_whole_tag {
-            true => self.within_tag(reader, from, limit, values).await?,
-            false => self.among_tags(reader, from, limit.min(MATCHES_MAX), values).await?,
+impl TaggedScan<'_> {
+    pub async fn page(self, who: &Who) -> Result<Page, Refused> {
+        let selection =
+            Selection::new(self.table.clone(), Span::Prefix(self.prefix.clone())).map_err(Failure::from)?;
+        let (name, search) = (self.table.name(), selection.search_span());
+        let reads_whole_table = search == Some(Span::Prefix(Bytes::new()));
+        let may_search = match &search {
+            Some(Span::Prefix(tag) | Span::Within(tag, _)) => {
+                self.extent != TaggedKeys::None && may_read(who, name, tag).await?
+            }
+            _ => false,
         };
-        matches.found =
-            matches.found.into_iter().map(|found| Found { key: named(found.key), ..found }).collect();
-        Ok(matches)
-    }
-
-    fn is_match(&self, found: &Found) -> bool {
-        // The first part of the scan has covered the hash keys that begin with the prefix.
-        !found.key.hash.starts_with(&self.prefix)
-            && !redis_kind::is_internal(found.record.kind)
-            && named(found.key.clone()).hash.starts_with(&self.prefix)
-    }
-
-    async fn within_tag(
-        &self,
-        reader: &mut ScanReader,
-        from: Option<Bytes>,
-        limit: usize,
-        values: bool,
-    ) -> Result<Matches, Failure> {
-        // The sort key of a tagged key is one marker byte, followed by the encoded name.
-        let prefix =
-            placed(Key::new(self.prefix.clone(), "")).sort.slice(..1 + key_prefix(&self.prefix).len());
-        let fields = Fields {
-            hash: self.tag.clone(),
-            from: from.map(|from| from.max(prefix.clone())),
-            prefix,
-            values,
-        };
-        let (mut found, next) = reader.fields(fields, limit).await?;
-        found.retain(|found| self.is_match(found));
-        Ok(Matches { found, next, is_cut_short: false })
-    }
-
-    async fn among_tags(
-        &self,
-        reader: &mut ScanReader,
-        from: Option<Bytes>,
-        limit: usize,
-        values: bool,
-    ) -> Result<Matches, Failure> {
-        let first = key_prefix(&self.tag);
-        let mut matches = Matches { next: from.map(|from| from.max(first)), ..Matches::default() };
-        let (mut keys, mut reads) = (0, 0);
-        loop {
-            let walk = Walk { from: matches.next.take(), prefix: self.tag.clone(), ..Walk::default() };
-            let (page, next) = reader.walk(walk, READ_LEN).await?;
-            (keys, reads, matches.next) = (keys + page.len(), reads + 1, next);
-            matches.found.extend(page.into_iter().filter(|found| self.is_match(found)));
-            if matches.found.len() >= limit || matches.next.is_none() {
+        let part = |is_search| if is_search { SelectionScan::IN_SEARCH } else { SelectionScan::IN_OWN_RANGE };
+        let mut cursor = self
+            .cursor
+            .as_ref()
+            .map(|(cursor, is_search)| Bytes::from([&[part(*is_search)], &cursor[..]].concat()));
+        let (mut page, mut searched, is_bounded) = (Page::default(), 0, self.extent == TaggedKeys::Auto);
+        let is_searching =
+            |cursor: &Option<Bytes>| cursor.as_ref().is_some_and(|at| at[0] == SelectionScan::IN_SEARCH);
+        let mut is_incomplete = false;
+        while may_search || !is_searching(&cursor) {
+            // A page that is already full gets one more record, so that a scan without tagged keys needs no further page.
+            let len = self.limit.saturating_sub(page.found.len()).max(1) as u32;
+            let scan = match &cursor {
+                Some(cursor) => selection.resume_scan(cursor, !self.values, len),
+                None => selection.scan(false, !self.values, len),
+            };
+            let mut scan = scan.map_err(Failure::from)?;
+            scan.checks = self.with_checks.then(Vec::new);
+            let found = scan.next_page().await.map_err(Failure::from)?.unwrap_or_default();
+            let (was_searching, has_found) = (is_searching(&cursor), !found.is_empty());
+            page.found
+                .extend(found.into_iter().map(|(key, record)| Found { key: selection.name(&key), record }));
+            (cursor, searched) = (scan.cursor(), searched + scan.searched);
+            page.checks.extend(scan.checks.into_iter().flatten());
+            if !is_searching(&cursor) || !may_search || (was_searching && has_found) {
                 break;
             }
-            if keys >= KEYS_MAX || reads >= READS_MAX {
-                matches.is_cut_short = true;
+            let is_known_as_large = !was_searching && reads_whole_table && self.large_tables.contains(name);
+            if searched >= KEYS_MAX || (is_bounded && is_known_as_large) {
+                is_incomplete = is_bounded;
                 break;
             }
         }
-        matches.cut_at(limit);
-        if values {
-            // The checks of the ranges cover these later reads too.
-            matches.read_values(&*reader.stored).await?;
+        if is_incomplete && reads_whole_table && searched > 0 {
+            self.large_tables.insert(name);
         }
-        Ok(matches)
-    }
-}
-
-impl Matches {
-    /// Leaves the matches from `len` on to the next page.
-    fn cut_at(&mut self, len: usize) {
-        if let Some(Found { key, .. }) = self.found.get(len) {
-            self.next = Some(encode_key(Partitioning::Range, &key.hash, &key.sort));
-            self.is_cut_short = false;
-            self.found.truncate(len);
+        if is_incomplete && self.with_checks {
+            return Err(bad(INCOMPLETE));
         }
-    }
-
-    async fn read_values(&mut self, stored: &dyn Keyspace) -> Result<(), Failure> {
-        let mut bytes = 0;
-        let fits = |found: &&Found| {
-            let has_room = bytes < PAGE_BYTES;
-            bytes += found.record.value_len as usize;
-            has_room
-        };
-        let len = self.found.iter().take_while(fits).count();
-        self.cut_at(len);
-        let keys: Vec<Key> = self.found.drain(..).map(|found| found.key).collect();
-        for (key, record) in keys.iter().zip(stored.get_each(keys.clone(), Moments::Any).await) {
-            self.found.extend(record?.map(|record| Found { key: key.clone(), record }));
-        }
-        Ok(())
+        let has_ended = is_searching(&cursor) && (is_incomplete || !may_search);
+        let mark = if is_searching(&cursor) { SEARCH_CURSOR } else { "" };
+        page.cursor =
+            cursor.filter(|_| !has_ended).map(|at| format!("{mark}{}", URL_SAFE_NO_PAD.encode(&at[1..])));
+        Ok(Page { warning: is_incomplete.then_some(INCOMPLETE), ..page })
     }
 }

@@ -264,7 +264,7 @@ async fn scan_all(api: &Api, query: &str) -> (Vec<String>, bool) {
 }
 
 #[tokio::test]
-async fn a_prefix_scan_finds_each_key_once_wherever_its_hash_tag_has_put_it() {
+async fn a_prefix_scan_selects_keys_by_their_names() {
     let mut redis = crate::tests::Client::new(None);
     let api = Api(router(redis.shared.clone(), Router::new()));
     let mut keys = [
@@ -296,20 +296,6 @@ async fn a_prefix_scan_finds_each_key_once_wherever_its_hash_tag_has_put_it() {
             assert_eq!(found, (wanted.clone(), false), "prefix {prefix}, limit {limit}");
         }
     }
-    assert_eq!(scan_all(&api, "prefix=other&tagged=none").await, (Vec::new(), false));
-}
-
-#[tokio::test]
-async fn a_prefix_scan_of_a_large_table_warns_unless_it_is_told_how_far_to_search() {
-    let mut redis = crate::tests::Client::new(None);
-    let api = Api(router(redis.shared.clone(), Router::new()));
-    let filler = (0..tagged_keys::KEYS_MAX).map(|n| Mutation::put(format!("filler{n}"), ""));
-    crate::keyspace::Keyspace::write_each(&*redis.memory, filler.collect()).await.expect("written");
-    redis.ask("set user:{z}:cart v").await;
-    let cart = vec!["user:{z}:cart=v".to_owned()];
-    assert_eq!(scan_all(&api, "prefix=user:").await, (Vec::new(), true));
-    assert_eq!(scan_all(&api, "prefix=user:&tagged=all").await, (cart.clone(), false));
-    assert_eq!(scan_all(&api, "prefix=user:%7Bz%7D").await, (cart, false));
 }
 
 #[tokio::test]

@@ -138,7 +138,7 @@ async fn what_is_written_together_is_read_together() {
     client.others_write([Batch::new(), first_and_last()]);
     assert_eq!(client.ask("HVALS h").await.matches("new").count(), 2);
 
-    let put = |name: &str| crate::layout::placed(top(&Bytes::copy_from_slice(name.as_bytes())));
+    let put = |name: &str| top(&Bytes::copy_from_slice(name.as_bytes()));
     client.others_write([Batch::new()
         .and(Mutation::put(put("{t}000"), "new"))
         .and(Mutation::put(put("{t}299"), "new"))]);
@@ -177,7 +177,7 @@ async fn keys_that_a_split_has_parted_are_still_read_as_of_one_moment() {
     let mut client = Client::new(None);
     client.ask("MSET {t}a old {t}b old").await;
     client.memory.is_split.store(true, Ordering::Relaxed);
-    let put = |name: &'static str| Mutation::put(crate::layout::placed(top(&name.into())), "new");
+    let put = |name: &'static str| Mutation::put(top(&name.into()), "new");
     // Between the two.
     client.others_write([Batch::new().and(put("{t}a")).and(put("{t}b"))]);
     client.expect(&[("MGET {t}a {t}b", "*2 $3 new $3 new")]).await;

@@ -5,7 +5,6 @@ mod redis_server;
 
 use super::Client;
 use crate::command::{Context, command};
-use crate::layout::Tagged;
 use crate::resp::{Protocol, Reply};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
@@ -13,7 +12,6 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use redis::Value;
 use redis_server::{RedisServer, content, keys_of_every_type};
-use std::sync::Arc;
 
 /// The commands over a table in memory, and the server that they must agree with.
 struct Pair {
@@ -31,7 +29,7 @@ impl Pair {
 
     fn call(&self, words: &[impl AsRef<[u8]>]) -> Value {
         let args: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
-        let cx = Context::new(&self.client.shared, Arc::new(Tagged(self.client.memory.clone())));
+        let cx = Context::new(&self.client.shared, self.client.memory.clone());
         let outcome =
             self.runtime.block_on(async { command(&args[0]).expect("a command").call(cx, args).await });
         let mut out = BytesMut::new();

@@ -7,7 +7,6 @@ mod bearer;
 mod guarded;
 
 use crate::keyspace::Keyspace;
-use crate::layout::Tagged;
 use guarded::Guarded;
 use std::sync::Arc;
 pub use undb_front::{User, Users};
@@ -16,10 +15,9 @@ pub use undb_redis::who::Who;
 /// The table as far as it is this client's.
 pub fn confine(who: &Who, table: &str, keys: Arc<dyn Keyspace>) -> Arc<dyn Keyspace> {
     let Some(user) = who.user.clone() else { return keys };
-    let guarded = |keys| Arc::new(Guarded { keys, user, table: table.to_owned(), from: who.from });
-    // Below the tags: it is the hash key in the table that a ticket opens, here as at the stores.
-    match keys.untagged() {
-        Some(plain) => Arc::new(Tagged(guarded(plain))),
-        None => guarded(keys),
-    }
+    let guarded = |keys| -> Arc<dyn Keyspace> {
+        Arc::new(Guarded { keys, user: user.clone(), table: table.to_owned(), from: who.from })
+    };
+    // Until a table's keys are converted, rights follow the stored hash key, here as at the stores.
+    keys.below_tags(&guarded).unwrap_or_else(|| guarded(keys))
 }

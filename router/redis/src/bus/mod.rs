@@ -32,7 +32,6 @@ pub use subscriber::{Message, Subscriber};
 pub use undb_relay::v1::{Topic, TopicKind};
 
 use crate::Failure;
-use crate::layout::slot;
 use crate::who::Who;
 use bytes::Bytes;
 use link::Link;
@@ -148,9 +147,9 @@ impl Bus {
                 "ERR the name of a channel holds at most {CHANNEL_BYTES_MAX} bytes"
             )));
         }
-        let allowed = self.who.allow(self.table(), verb, |pass| {
-            names.iter().all(|name| pass.allows_hash_key(verb, slot(name)))
-        });
+        let allowed = self
+            .who
+            .allow(self.table(), verb, |pass| names.iter().all(|name| pass.allows_hash_key(verb, name)));
         allowed.await.map_err(|failure| match failure == Failure::NO_PERMISSION {
             true => Failure(
                 "NOPERM this user has no permissions to access one of the channels used as arguments".into(),
@@ -167,7 +166,7 @@ impl Bus {
             Some(user) => Some(user.pass(self.table()).await?),
             None => None,
         };
-        Ok(move |name: &[u8]| pass.as_ref().is_none_or(|pass| pass.allows_hash_key(Verb::Read, slot(name))))
+        Ok(move |name: &[u8]| pass.as_ref().is_none_or(|pass| pass.allows_hash_key(Verb::Read, name)))
     }
 
     /// Publishes a message, and returns the number of matching subscriptions on all proxies. Concurrent calls, such as those

@@ -160,6 +160,9 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let cursor = cursor(&args[1])?;
     let words = ScanOptions::parse(&args[2..], true)?;
     let (mut page, mut next) = (Vec::new(), cx.cursors.take(cursor).await?);
+    let uses_tags = cx.whole.uses_hash_tags();
+    // The conversion may have moved a key from after the position to before it. SCAN may return a key twice, so it starts again.
+    next.take_if(|_| !uses_tags && cx.cursors.is_among_tags(cursor));
     for _ in 0..SCAN_PAGES_MAX {
         let (records, after) = walk(&cx, next, words.pattern_text.as_ref(), words.count).await?;
         let has_parts = records.iter().any(|found| !found.key.sort.is_empty());
@@ -170,6 +173,9 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
         }
     }
     let next = next_cursor(&cx, next).await;
+    if uses_tags {
+        cx.cursors.note_tags(next);
+    }
     let kept = names(&cx, words.pattern.as_ref(), words.type_name.as_ref(), page).await?;
     Ok(page_reply(next, kept.into_iter().map(Reply::Bulk).collect()))
 }

@@ -29,17 +29,16 @@ pub enum Queued {
     Run(&'static Command, Vec<Bytes>),
 }
 
-/// Returns true if all keys share a hash tag, or are the same. Unless the table has literal keys, they then always share a shard.
+/// Returns true if all keys share a hash tag, or are the same.
 pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     let mut slots = keys.into_iter().map(|key| slot(key));
     let first = slots.next();
     slots.all(|slot| Some(slot) == first)
 }
 
-/// Returns true if `table` stores all keys under one hash key, so that no split can separate them. In a table with literal
-/// keys, a common hash tag is not enough.
+/// Returns true if `table` stores all keys under one hash key, so that no split can separate them.
 pub fn same_hash_key<'a>(table: &dyn Keyspace, keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
-    if table.untagged().is_some() {
+    if table.uses_hash_tags() {
         return same_slot(keys);
     }
     let mut keys = keys.into_iter();

@@ -65,9 +65,9 @@ impl Importer {
 
     /// Returns a context that stores keys by their hash tags, or literally.
     pub(super) fn context_for(&self, is_tagged: bool) -> Context {
-        let table = self.keys.untagged().unwrap_or_else(|| self.keys.clone());
+        let table = self.keys.table().map_or_else(|| self.keys.clone(), |table| Arc::new(table));
         if is_tagged {
-            Context::new(&self.shared, Arc::new(Tagged(table)))
+            Context::new(&self.shared, Arc::new(Tagged::new(table)))
         } else {
             // A name with braces that is stored literally must not share a transaction with tagged keys.
             Context { collections: super::collections(), ..Context::new(&self.shared, table) }

@@ -47,10 +47,12 @@ type Route struct {
 	Tracked bool
 	Link    *pb.LinkRole
 	Stores  map[uint64]*pb.RouteStore
-	// HashTags is set if Redis and HTTP store a key that has a hash tag under that tag.
+	// HashTags is set while Redis and HTTP store a key that has a hash tag under that tag.
 	HashTags bool
-	// HasSplitHold is set if a hold on automatic splits has taken effect.
-	HasSplitHold bool
+	// IsConverting is set while such keys are being moved to their names.
+	IsConverting bool
+	// ExpectsTaggedKeys is set if the table had such keys when that conversion began.
+	ExpectsTaggedKeys bool
 	// Shards are the router's shards in key order, with those replaced that stores have reported as newer.
 	Shards []*Shard
 
@@ -70,8 +72,9 @@ func (r *Route) WithSnapshot(snapshot *pb.TableRoute) (*Route, error) {
 		Link:    snapshot.GetLink(),
 		Stores:  map[uint64]*pb.RouteStore{},
 
-		HashTags:     snapshot.GetHashTags(),
-		HasSplitHold: snapshot.GetHasSplitHold(),
+		HashTags:          snapshot.GetHashTags(),
+		IsConverting:      snapshot.GetKeyConversion() != 0,
+		ExpectsTaggedKeys: snapshot.GetExpectsTaggedKeys(),
 	}
 	if !next.Hashed && snapshot.GetPartitioning() != pb.Partitioning_PARTITIONING_RANGE {
 		return nil, ErrInvalid
@@ -145,7 +148,7 @@ func (r *Route) WithShards(reported []*pb.Shard) *Route {
 // OfViews returns the route to the table's views in a snapshot. Each shard has one replica, at the store that has its view. The
 // route has no link, because a snapshot stays at its site.
 func (r *Route) OfViews(opened *pb.SnapshotResponse) (*Route, error) {
-	views := &Route{TableID: r.TableID, Version: r.Version, Hashed: r.Hashed, HashTags: r.HashTags, Stores: map[uint64]*pb.RouteStore{}}
+	views := &Route{TableID: r.TableID, Version: r.Version, Hashed: r.Hashed, IsConverting: r.IsConverting, Stores: map[uint64]*pb.RouteStore{}}
 	for _, store := range opened.GetStores() {
 		views.Stores[store.GetStoreId()] = &pb.RouteStore{StoreId: store.GetStoreId(), Address: store.GetAddress()}
 	}

@@ -24,11 +24,11 @@ class TableOptions(TypedDict, total=False):
     hashed: bool
     """Spreads the keys by their hash instead of keeping them in order."""
     shards: int
-    """Makes it a hash table with this many shards. The default is 8."""
+    """Makes it a hash table that begins with this many shards. The default is 1."""
     split_keys: Sequence[str]
     """The keys at which the shards of a range table begin, in ascending order."""
     literal_keys: bool
-    """Stores every key under its own name, so that all clients address the same records."""
+    """Stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is finalized."""
     replicas: int
     """The replicas of each shard: 1, 3, 5 or 7."""
     store_cluster: str

@@ -237,15 +237,6 @@ class Client:
 class Table(BaseTable[Client]):
     """Reads and writes the records of one table. Reads are linearizable, and writes are applied at most once."""
 
-    def tagged(self) -> Self:
-        """Returns the table with the key names of Redis, HTTP and `undb import`, which store "user:{42}" under its tag.
-
-        All calls then take and return those names, and spans select by them. `Span.between`, and a prefix that lacks a
-        whole tag, read the keys of the whole table. Records that were written under such a name without `tagged` are
-        different records, which the result does not see. This call asks the gateway, so keep its result.
-        """
-        return self._client._run(self._tagged())
-
     def get(self, key: KeyLike) -> Record | None:
         """Returns a record, or None if there is none."""
         return self._client._run(self._get(key, no_value=False))
@@ -279,7 +270,7 @@ class Table(BaseTable[Client]):
         return (self._client._run(self._write(Persist(key, **options)))).existed
 
     def batch(self, mutations: Iterable[Mutation]) -> list[Result]:
-        """Applies up to 1,000 mutations atomically. They must be in one shard, which one hash key ensures."""
+        """Applies up to 1,000 mutations atomically. Keys in several shards make the batch a transaction."""
         return self._client._run(self._batch(mutations))
 
     def write_many(self, mutations: Iterable[Mutation]) -> list[Result]:

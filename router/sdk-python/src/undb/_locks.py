@@ -337,5 +337,5 @@ class BaseLock[ClientT]:
                 raise
 
     def _fence(self) -> pb.CommitRequest.Write:
-        check = self._where.table._stored_mutation(Check(self.key, if_value=_value(self.holder)))
+        check = Check(self.key, if_value=_value(self.holder))
         return pb.CommitRequest.Write(table=self._where.table.name, mutation=check.message)

@@ -6,18 +6,16 @@ import time
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
-from undb._mutations import Delete, Duration, Mutation, to_ms
+from undb._key_range import KeyRange
+from undb._mutations import Duration, Mutation, to_ms
 from undb._retry import PING_SECONDS, CallError, IdempotencyKeys, Operation, Retries, repeatable, write
-from undb._tags import KeyRange, Selection, mutation_under_tag, under_tag
 from undb._types import (
-    COLLECTION_KINDS,
     Event,
     EventType,
     Key,
@@ -41,7 +39,6 @@ CONCURRENT_WRITES_MAX = 32
 _BATCH_LEN_MAX = 1000
 _MULTI_GET_KEYS_MAX = 10_000
 _PAGE_SIZE_MAX = 10_000
-_PAGE_BYTES = 8 << 20
 _REOPEN_PAUSES = (0.1, 1.0)
 _DELETE_RANGE_TIMEOUT = 60.0
 _EVENT_TYPES: dict[int, EventType] = {1: "put", 2: "delete", 3: "expire", 4: "set_expiry"}
@@ -89,13 +86,8 @@ class ScanState:
     """How far a scan has come."""
 
     request: pb.ScanRequest
-    selection: Selection
     page_size: int
-    needs_values: bool
-    """The request leaves out the values that the caller wants."""
     remaining: int
-    identity: TableIdentity = field(default_factory=TableIdentity)
-    """The gateway checks the table of a cursor. This covers the gets and deletes that follow a page of a search."""
 
 
 class BaseTable[ClientT]:
@@ -107,7 +99,6 @@ class BaseTable[ClientT]:
         self.name = name
         self._client, self._gateways, self._timeout = client, gateways, gateways.timeout
         self._keys, self._options = IdempotencyKeys(), pb.ReadOptions()
-        self._uses_tags = False
         self._snapshot: BaseSnapshot[Any] | None = None
 
     def __repr__(self) -> str:
@@ -141,17 +132,6 @@ class BaseTable[ClientT]:
         table._timeout = check_timeout(seconds)
         return table
 
-    def _tagged(self) -> Operation[Self]:
-        table = copy.copy(self)
-        table._uses_tags = (yield from self._describe()).hash_tags
-        return table
-
-    def _stored_key(self, key: Key) -> Key:
-        return under_tag(key) if self._uses_tags else key
-
-    def _stored_mutation(self, mutation: Mutation) -> Mutation:
-        return mutation_under_tag(mutation) if self._uses_tags else mutation
-
     def _read_options(self, no_value: bool) -> pb.ReadOptions:
         return self._with(pb.ReadOptions(no_value=True))._options if no_value else self._options
 
@@ -164,10 +144,7 @@ class BaseTable[ClientT]:
 
     def _get(self, key: KeyLike, no_value: bool) -> Operation[Record | None]:
         key = to_key(key)
-        stored = self._stored_key(key)
-        request = pb.GetRequest(
-            table=self.name, key=stored.hash, sort_key=stored.sort, options=self._read_options(no_value)
-        )
+        request = pb.GetRequest(table=self.name, key=key.hash, sort_key=key.sort, options=self._read_options(no_value))
         response = yield from self._read(request)
         return to_record(key, response.record) if response.HasField("record") else None
 
@@ -175,8 +152,7 @@ class BaseTable[ClientT]:
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
         wanted = [to_key(key) for key in keys]
-        stored = [self._stored_key(key) for key in wanted]
-        results = zip(wanted, (yield from self._get_results(stored, self._options)), strict=True)
+        results = zip(wanted, (yield from self._get_results(wanted, self._options)), strict=True)
         return [to_record(key, found.record) if found.HasField("record") else None for key, found in results]
 
     def _get_results(self, keys: list[Key], options: pb.ReadOptions) -> Operation[list[pb.GetResponse]]:
@@ -204,15 +180,13 @@ class BaseTable[ClientT]:
         described: pb.DescribeResponse = yield from repeatable(self._gateways, self._timeout, "Describe", request)
         return described
 
-    def _batch(
-        self, mutations: Iterable[Mutation], *, omit_versions: bool = False, table_id: int | None = None
-    ) -> Operation[list[Result]]:
+    def _batch(self, mutations: Iterable[Mutation], *, omit_versions: bool = False) -> Operation[list[Result]]:
         batch = list(mutations)
         errors.check_size("mutations of a batch", len(batch), _BATCH_LEN_MAX)
         if not batch:
             return []
-        messages = [self._stored_mutation(one).message for one in batch]
-        request = pb.BatchRequest(table=self.name, mutations=messages, site=self._options.site, table_id=table_id)
+        messages = [one.message for one in batch]
+        request = pb.BatchRequest(table=self.name, mutations=messages, site=self._options.site)
         request.omit_versions = omit_versions
         response: pb.BatchResponse = yield from write(self._gateways, self._timeout, self._keys, self.name, request)
         if response.applied:
@@ -246,26 +220,10 @@ class BaseTable[ClientT]:
                 f"an empty prefix or a range without bounds would delete every record of table {self.name!r}; "
                 "call delete_range with Span.all() if you mean that"
             )
-        if not (selection := Selection(span, self._uses_tags)).is_exact:
-            return (yield from self._delete_each(span))
-        request = pb.DeleteRangeRequest(table=self.name, span=selection.stored.message, site=self._options.site)
+        request = pb.DeleteRangeRequest(table=self.name, span=message, site=self._options.site)
         timeout = max(self._timeout, _DELETE_RANGE_TIMEOUT)
         response: pb.DeleteRangeResponse = yield from repeatable(self._gateways, timeout, "DeleteRange", request)
         return response.deleted
-
-    def _delete_each(self, span: Span) -> Operation[int]:
-        """Deletes the records of a span by their keys, because other records are stored among them."""
-        table = copy.copy(self)
-        table._options = pb.ReadOptions(site=self._options.site)
-        scan, deleted = table._begin_scan(span, {"keys_only": True}), 0
-        while scan.remaining:
-            page = yield from table._scan_page(scan)
-            # A batch of different hash keys would stop the table's splits.
-            for _, records in groupby(page.records, lambda record: under_tag(record.key).hash):
-                results = yield from table._batch((Delete(record.key) for record in records), table_id=scan.identity.id)
-                deleted += sum(result.existed for result in results)
-        yield from scan.identity.confirm(table)
-        return deleted
 
     def _begin_scan(self, span: Span | None, options: ScanOptions) -> ScanState:
         if unknown := options.keys() - ScanOptions.__optional_keys__:
@@ -274,52 +232,24 @@ class BaseTable[ClientT]:
             raise errors.invalid("page_size must be at least 1")
         if (limit := options.get("limit")) is not None and limit < 0:
             raise errors.invalid("limit must not be negative")
-        selection, keys_only = Selection(span, self._uses_tags), options.get("keys_only", False)
         request = pb.ScanRequest(
             table=self.name,
-            span=None if span is None else selection.stored.message,
-            options=self._read_options(keys_only or selection.is_search),
+            span=None if span is None else span_message(span),
+            options=self._read_options(options.get("keys_only", False)),
             reverse=options.get("reverse", False),
             cursor=options.get("cursor"),
         )
-        needs_values = selection.is_search and not keys_only
-        return ScanState(request, selection, page_size, needs_values, sys.maxsize if limit is None else limit)
+        return ScanState(request, page_size, sys.maxsize if limit is None else limit)
 
     def _scan_page(self, scan: ScanState) -> Operation[Page]:
         """Reads one page and advances the scan, so that a slow reader keeps no stream open."""
-        request, selection, wanted = scan.request, scan.selection, min(scan.page_size, scan.remaining)
-        count = wanted if selection.is_exact else _PAGE_SIZE_MAX if selection.is_search else scan.page_size
-        if not selection.is_exact and scan.identity.id is None:
-            yield from scan.identity.confirm(self)
-        while True:
-            request.limit = request.page_size = count
-            page, stream = yield from self._read(request)
-            stream.cancel()
-            stored = [to_record(Key(one.key, one.sort_key), one.record) for one in page.entries]
-            count = _fitting_count(scan, stored, wanted)
-            # Cursors are opaque, so a page that has too many matches is read again with fewer records.
-            if count == len(stored):
-                break
-        records = selection.filter(stored)
-        if scan.needs_values:
-            # A Redis collection stays without a value, as in any other scan. The gateway would refuse its get.
-            names = [record.key for record in records if record.kind not in COLLECTION_KINDS]
-            read = dict(zip(names, (yield from self._get_many(names)), strict=True))
-            records = list(filter(None, (read.get(record.key, record) for record in records)))
-            yield from scan.identity.confirm(self)
+        request = scan.request
+        request.limit = request.page_size = min(scan.page_size, scan.remaining)
+        page, stream = yield from self._read(request)
+        stream.cancel()
+        records = [to_record(Key(one.key, one.sort_key), one.record) for one in page.entries]
         request.cursor, scan.remaining = page.cursor, scan.remaining - len(records) if page.cursor else 0
         return Page(records, page.cursor or None)
-
-
-def _fitting_count(scan: ScanState, stored: list[Record], wanted: int) -> int:
-    """Returns how many of the stored records make a page with at most `wanted` matches, and a reasonable size."""
-    size = 0
-    for index, record in enumerate(() if scan.selection.is_exact else stored):
-        if scan.selection.name(record.key) is not None:
-            if wanted == 0 or (scan.needs_values and size >= _PAGE_BYTES):
-                return index
-            wanted, size = wanted - 1, size + record.size
-    return len(stored)
 
 
 def _to_result(key: Key, sent: pb.MutationResult) -> Result:
@@ -354,10 +284,9 @@ class BaseWatcher[ClientT]:
         if from_start + (since is not None) + (cursor is not None) > 1:
             raise errors.invalid("give only one of from_start, since and cursor")
         self._table, self._client = table, table._client
-        self._selection = Selection(span, table._uses_tags)
         self._request = pb.WatchRequest(
             table=table.name,
-            span=None if span is None else self._selection.stored.message,
+            span=None if span is None else span_message(span),
             from_ms=None if since is None else to_time_ms(since),
             cursor=cursor,
         )
@@ -448,9 +377,7 @@ class BaseWatcher[ClientT]:
                 "NOT_SUPPORTED", "the gateway sent an unknown kind of change; upgrade the client"
             )
         for sent in response.events:
-            if (key := self._selection.name(Key(sent.key, sent.sort_key))) is None:
-                continue
-            record = to_record(key, sent.record)
+            record = to_record(Key(sent.key, sent.sort_key), sent.record)
             self._unread.append(
                 Event(_EVENT_TYPES[sent.type], record, sent.position, to_datetime(sent.time_ms), sent.coalesced)
             )

@@ -18,8 +18,8 @@ from undb._locks import BaseLock
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable
 from undb._retry import Operation, repeatable, write
-from undb._tags import KeyRange, Selection, with_key
-from undb._types import COLLECTION_KINDS, Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
+from undb._key_range import KeyRange
+from undb._types import COLLECTION_KINDS, Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record, span_message
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000
@@ -150,7 +150,6 @@ class BaseTransaction[ClientT]:
     def write(self, table: BaseTable[ClientT], mutation: Mutation) -> None:
         """Applies a mutation when the transaction commits. It causes no conflict unless its key is also read."""
         self._use(table)
-        mutation = table._stored_mutation(mutation)
         message = mutation.message
         if isinstance(mutation, Check) or message.HasField("condition") or message.return_previous:
             raise errors.invalid("a write in a transaction takes no condition or return_previous; read the key instead")
@@ -167,9 +166,7 @@ class BaseTransaction[ClientT]:
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
         self._use(table)
-        names = [to_key(key) for key in keys]
-        records = yield from self._get_stored(table, [table._stored_key(name) for name in names])
-        return [record and with_key(record, name) for name, record in zip(names, records, strict=True)]
+        return (yield from self._get_stored(table, [to_key(key) for key in keys]))
 
     def _read_checked(self, table: BaseTable[ClientT], keys: list[Key]) -> Operation[list[pb.GetResponse]]:
         while True:
@@ -200,13 +197,7 @@ class BaseTransaction[ClientT]:
         self._use(table)
         if limit < 1:
             raise errors.invalid("limit must be at least 1")
-        if (selection := Selection(span, table._uses_tags)).is_search:
-            raise errors.NotSupportedError(
-                "NOT_SUPPORTED",
-                "keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole "
-                "table; scan one key, or a prefix with a whole tag",
-            )
-        message = selection.stored.message
+        message = span_message(Span.all() if span is None else span)
         # Only the gateway knows the order of a whole hash table.
         is_sorted = message.WhichOneof("span") != "prefix" or message.prefix or (yield from table._is_ordered())
         reads, writes = self._reads[table.name], self._writes.setdefault(table.name, {})
@@ -237,7 +228,7 @@ class BaseTransaction[ClientT]:
                 visible += sorted(merged if is_sorted else merged - (seen - writes.keys()), reverse=reverse)
             now_ms = self._gateways.now_ms()
             after = (_after(key, reads.as_scanned(key), writes.get(key, []), now_ms) for key in visible)
-            records += selection.filter(filter(None, after))
+            records += filter(None, after)
             if not request.cursor:
                 break
         return records[:limit]

@@ -48,7 +48,7 @@ impl Table {
     pub fn changes_after(&self, table_id: u64, positions: Positions) -> ChangeStream {
         let cluster_id = self.core.discovery.load().cluster_id.clone();
         let reader = Reader::new(self.reading_raw(), ChangeCursor { cluster_id, table_id, positions }, true);
-        ChangeStream { source: Source::Stores(Box::new(reader), None), selection: None }
+        ChangeStream { source: Source::Stores(Box::new(reader), None), renamer: None }
     }
 
     /// Makes every shard give later writes a higher stamp, and waits for the transactions that may have a lower one.

@@ -28,6 +28,7 @@ mod settled;
 pub(crate) use calls::ChangeCalls;
 pub use cursor::{ChangeCursor, ChangesFrom};
 
+use crate::hash_tags::EventRenamer;
 use crate::{Error, ErrorCode, Key, Record, Result, Span, Table};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -123,7 +124,7 @@ pub struct ChangeBatch {
 /// A stream that is not read costs the stores no disk space, and does not delay other streams. Dropping it closes it.
 pub struct ChangeStream {
     source: Source,
-    selection: Option<crate::hash_tags::Selection>,
+    renamer: Option<EventRenamer>,
 }
 
 enum Source {
@@ -133,30 +134,45 @@ enum Source {
     Gateway(Box<crate::gateway::Watch>),
 }
 
+impl Source {
+    async fn next(&mut self) -> Result<ChangeBatch> {
+        match self {
+            Self::Stores(reader, _) => reader.next().await,
+            Self::Shared(stream) => stream.next().await,
+            Self::Gateway(watch) => watch.next().await,
+        }
+    }
+
+    fn cursor(&self) -> &ChangeCursor {
+        match self {
+            Self::Stores(reader, _) => reader.cursor(),
+            Self::Shared(stream) => stream.cursor(),
+            Self::Gateway(watch) => &watch.cursor,
+        }
+    }
+}
+
 impl ChangeStream {
     /// Waits for the next batch. Dropping the future loses nothing.
     ///
     /// An error is final, for example [`ErrorCode::CursorExpired`] or a deleted table. Later calls return it again.
     pub async fn next(&mut self) -> Result<ChangeBatch> {
-        let mut batch = match &mut self.source {
-            Source::Stores(reader, _) => reader.next().await,
-            Source::Shared(stream) => stream.next().await,
-            Source::Gateway(watch) => watch.next().await,
-        }?;
-        if let Some(selection) = &self.selection {
-            selection.filter_events(&mut batch.events);
-        }
+        let mut batch = match &mut self.renamer {
+            Some(renamer) => {
+                if renamer.is_idle(self.source.cursor()) {
+                    renamer.accept(self.source.next().await?);
+                }
+                renamer.take().await?
+            }
+            None => self.source.next().await?,
+        };
         batch.coalesced = batch.is_scanned || batch.events.iter().any(|event| event.coalesced);
         Ok(batch)
     }
 
     /// Returns the cursor after all batches that have been returned. Save it once their events are processed.
     pub fn cursor(&self) -> &ChangeCursor {
-        match &self.source {
-            Source::Stores(reader, _) => reader.cursor(),
-            Source::Shared(stream) => stream.cursor(),
-            Source::Gateway(watch) => &watch.cursor,
-        }
+        self.renamer.as_ref().and_then(EventRenamer::cursor).unwrap_or_else(|| self.source.cursor())
     }
 
     /// Returns a time, in milliseconds since 1970, such that every write acknowledged before it has been returned or
@@ -207,7 +223,6 @@ impl Table {
 
     async fn open_changes(&self, span: Span, from: &ChangesFrom, may_share: bool) -> Result<ChangeStream> {
         crate::snapshot::refuse_in_snapshot(self)?;
-        let (span, selection) = self.select(span);
         let range = span.encode(self.partitioning()).map_err(|error| match error.code() {
             code @ ErrorCode::NotSupported => {
                 let message = "a prefix or key range needs a table with range partitioning; read all changes, or those of one key";
@@ -220,7 +235,7 @@ impl Table {
         }
         if self.through_gateway().is_some() {
             let watch = crate::gateway::Watch::open(self.clone(), &span, from.clone()).await?;
-            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)), selection });
+            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)), renamer: None });
         }
         // The stores check a user's rights and charge the quota for each subscription, so a user's streams share none.
         let is_narrow = may_share && self.core.login.is_none() && narrow::is_narrow(self, &range);
@@ -231,7 +246,7 @@ impl Table {
             let cursor = self.first_cursor(&range, from, None).await?;
             Source::Stores(Box::new(Reader::new(self.clone(), cursor, false)), permit)
         };
-        Ok(ChangeStream { source, selection })
+        Ok(ChangeStream { source, renamer: EventRenamer::new(self, range) })
     }
 
     /// Returns the cursor at which a stream begins, if all its shards can serve it. With `openings`, it shares its requests.

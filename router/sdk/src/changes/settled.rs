@@ -55,8 +55,11 @@ impl Table {
             }
             let (table, began) = (self.reading(Consistency::Linearizable), Instant::now());
             let wanted = if with_values { ValueWanted::Yes } else { ValueWanted::No };
+            if self.has_two_forms(&keys) {
+                return self.read_names(&keys, wanted, true).await;
+            }
             if self.is_at_secondary_site() {
-                let encode = |key: &Key| self.stored_key(key.clone()).encode(self.partitioning());
+                let encode = |key: &Key| key.encode(self.partitioning());
                 let encoded: Vec<Bytes> = keys.iter().map(encode).collect::<Result<_>>()?;
                 if self.redirect_read(|| Touched::keys(&encoded)).await?.is_some() {
                     return table.get_atomic(keys, with_values).await.map_err(crate::own_writes::explain);
@@ -84,7 +87,7 @@ impl Table {
         keys: &[Key],
         wanted: ValueWanted,
     ) -> Result<Option<Vec<Option<Record>>>> {
-        let encode = |key: &Key| self.stored_key(key.clone()).encode(self.partitioning());
+        let encode = |key: &Key| key.encode(self.partitioning());
         let encoded: Vec<Bytes> = keys.iter().map(encode).collect::<Result<_>>()?;
         // A user may have the right to read only these keys, so each shard is asked about one of them.
         let one_key = |at: usize| KeyRange {

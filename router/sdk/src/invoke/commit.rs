@@ -94,7 +94,7 @@ impl Call<'_> {
                 continue;
             };
             let op = kv_request::Op::Commit(v1::CommitRequest {
-                parts: parts_to_wire(&parts, &routes, &tickets),
+                parts: parts_to_wire(&parts, calls, &routes, &tickets),
                 ..request.clone()
             });
             let is_leader = shard.leader_store() == Some(store);
@@ -171,13 +171,18 @@ impl Call<'_> {
 
 fn parts_to_wire(
     parts: &[Part<'_>],
+    calls: &[Call<'_>],
     routes: &[Arc<RouteTable>],
     tickets: &[Option<Arc<Issued>>],
 ) -> Vec<v1::TransactionPart> {
     let mut unsent = tickets.to_vec();
     let to_wire = |part: &Part| {
         let ticket = unsent[part.table].take().map(|issued| issued.signed.clone());
-        part.to_wire(routes[part.table].table_id, ticket.unwrap_or_default())
+        let key_access = calls[part.table].table.key_access.into();
+        v1::TransactionPart {
+            key_access,
+            ..part.to_wire(routes[part.table].table_id, ticket.unwrap_or_default())
+        }
     };
     parts.iter().map(to_wire).collect()
 }

@@ -34,6 +34,7 @@ impl Table {
 
     /// Asks the stores until the work is done, or a bound of the query is reached.
     pub(crate) async fn complete(&self, query: &Query, work: &mut Work<'_>) -> Result<Option<Cut>> {
+        self.prepare_query(query).await?;
         let started = Instant::now();
         let cut = match query.until.map(Instant::from_std) {
             Some(until) if until <= started => Ok(Some(Cut::Time)),

@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 use undb_proto::v1::{self, conversions_client::ConversionsClient, tickets_client::TicketsClient};
 use undb_runtime::{Credentials, rpc};
 
@@ -20,8 +19,6 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const CALLS_MAX: usize = 16;
 /// Beside those. Access thinks about a wrong secret for a while.
 const FIRST_CALLS_MAX: usize = 64;
-/// The metadata in which a call names the user for whom it is made, as a `v1::AuditEntry`.
-const ASKED_BY: &str = "undb-asked-by-bin";
 
 /// Whose login it is. Strangers at a proxy must not keep its users from their tickets.
 #[derive(Clone, Copy)]
@@ -99,20 +96,11 @@ impl Access {
         told.map(drop).inspect_err(|_| self.current.store(at.wrapping_add(1), Ordering::Relaxed))
     }
 
-    /// Asks one endpoint to hold the automatic splits of a table. After a failure, the next call asks another.
-    pub async fn hold_splits(
-        &self,
-        request: v1::HoldSplitsRequest,
-        asked_by: Option<&v1::AuditEntry>,
-    ) -> Result<()> {
-        let mut request = Request::new(request);
-        if let Some(entry) = asked_by {
-            request
-                .metadata_mut()
-                .insert_bin(ASKED_BY, MetadataValue::from_bytes(&prost::Message::encode_to_vec(entry)));
-        }
-        let hold = |channel| async move { v1::splits_client::SplitsClient::new(channel).hold(request).await };
-        self.ask_one(hold, |answer| answer.error.take()).await.map(drop)
+    /// Reports on a survey at one endpoint.
+    pub async fn survey(&self, request: v1::SurveyRequest) -> Result<v1::SurveyResponse> {
+        let survey =
+            |channel| async move { v1::health_client::HealthClient::new(channel).survey(request).await };
+        self.ask_one(survey, |answer| answer.error.take()).await
     }
 
     /// Makes a call about conversions at one endpoint.

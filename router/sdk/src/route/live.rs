@@ -58,8 +58,7 @@ pub(crate) struct LiveRoute {
     pub client_writes: crate::own_writes::SharedWrites,
     /// How far this site and the primary are known to have received each other's writes.
     pub watermarks: crate::own_writes::Watermarks,
-    /// This client's request to hold the table's splits.
-    pub split_hold: crate::splits::SplitHold,
+    pub tagged_search: crate::hash_tags::Search,
     /// Set if a gateway serves the table. The route then has one shard without replicas.
     pub described: Option<crate::gateway::Described>,
     /// It says where the views of a snapshot are, and never changes.
@@ -82,7 +81,7 @@ impl LiveRoute {
             elsewhere: Default::default(),
             client_writes: Default::default(),
             watermarks: Default::default(),
-            split_hold: Default::default(),
+            tagged_search: Default::default(),
             described: None,
             is_frozen: false,
             leader_stores: Mutex::default(),
@@ -101,6 +100,11 @@ impl LiveRoute {
 
     pub fn current(&self) -> Arc<RouteTable> {
         self.current.load_full()
+    }
+
+    /// Like `current().key_conversion`, at a lower cost, because every call asks for it.
+    pub fn key_conversion(&self) -> u64 {
+        self.current.load().key_conversion
     }
 
     /// Returns the stores that lead the shards of a route. They are listed only once for each change of the route.

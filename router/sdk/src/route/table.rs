@@ -74,9 +74,9 @@ pub(crate) struct RouteTable {
     pub name: String,
     pub partitioning: Partitioning,
     pub hash_tags: bool,
-    /// A hold on automatic splits is recorded, and has taken effect.
-    pub has_split_hold: bool,
-    /// The table does not split automatically, because of a hold or its spec.
+    pub key_conversion: u64,
+    pub expects_tagged_keys: bool,
+    /// The table does not split automatically.
     pub splits_blocked: bool,
     /// As in `v1::TableRoute`.
     pub format_level: u32,
@@ -132,7 +132,8 @@ impl RouteTable {
             name: route.name,
             partitioning,
             hash_tags: route.hash_tags,
-            has_split_hold: route.has_split_hold,
+            key_conversion: route.key_conversion,
+            expects_tagged_keys: route.expects_tagged_keys,
             splits_blocked: route.splits_blocked,
             format_level: route.format_level,
             converted_level: route.converted_level,
@@ -402,7 +403,9 @@ impl RouteTable {
             digest: self.digest,
             stale: true,
             hash_tags: self.hash_tags,
-            has_split_hold: self.has_split_hold,
+            key_conversion: self.key_conversion,
+            expects_tagged_keys: self.expects_tagged_keys,
+            has_split_hold: true,
             splits_blocked: self.splits_blocked,
             format_level: self.format_level,
             converted_level: self.converted_level,

@@ -27,6 +27,8 @@ const MARK_AGE_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct SnapshotRuns {
     tables: Vec<TableScope>,
+    /// The keys to which the read is limited, if it is.
+    keys: Vec<Key>,
     started: Instant,
     marked_runs: u32,
     marked_runs_max: u32,
@@ -59,6 +61,7 @@ impl SnapshotRuns {
         Ok(Self {
             is_always_pinned: first.core.gateway.is_some(),
             tables: scopes,
+            keys: Vec::new(),
             started: Instant::now(),
             marked_runs: 0,
             marked_runs_max: MARKED_RUNS_MAX,
@@ -72,9 +75,9 @@ impl SnapshotRuns {
 
     /// Prepares a read of the records that share a hash key with one of `keys`. Only their shards are pinned.
     pub fn of_keys(table: &Table, keys: impl IntoIterator<Item = Key>) -> Result<Self> {
-        let encode = |key| table.stored_key(key).encode(table.partitioning());
-        let keys = keys.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
-        let mut runs = Self::new(&[table])?;
+        let mut runs = Self { keys: keys.into_iter().collect(), ..Self::new(&[table])? };
+        let keys =
+            runs.keys.iter().map(|key| key.encode(table.partitioning())).collect::<Result<Vec<_>>>()?;
         runs.tables[0].1 = (!keys.is_empty()).then_some(keys);
         Ok(runs)
     }
@@ -139,6 +142,12 @@ impl SnapshotRuns {
         if !at_site.iter().all(|(table, _)| Arc::ptr_eq(&table.core, &core)) {
             let message = "the tables of a snapshot must have the same primary site".into();
             return Err(Error::Rejected { code: ErrorCode::InvalidArgument, message });
+        }
+        for (table, _) in &at_site {
+            match self.keys.is_empty() {
+                true => table.prepare_span(&crate::Span::All).await?,
+                false => drop(table.move_keys(&self.keys).await?),
+            }
         }
         let wants_pin = self.is_always_pinned || self.is_long || self.marked_runs >= self.marked_runs_max;
         if wants_pin && !self.cannot_pin {

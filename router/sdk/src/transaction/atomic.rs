@@ -10,11 +10,28 @@ use futures::future::BoxFuture;
 use undb_proto::v1::SiteRule;
 use undb_types::BATCH_LEN_MAX;
 
+impl Commit {
+    pub(crate) fn with_batch(self, table: &Table, batch: Batch) -> Self {
+        batch.into_iter().fold(self.with_results(), |commit, mutation| commit.write(table, mutation))
+    }
+}
+
+impl CommitOutcome {
+    /// Returns the outcome of a commit that has only the mutations of a batch.
+    pub(crate) fn of_batch(self) -> Result<WriteOutcome> {
+        match self {
+            Self::Committed { changes, .. } => Ok(WriteOutcome::Applied(changes)),
+            Self::ConditionFailed { index, current } => Ok(WriteOutcome::ConditionFailed { index, current }),
+            Self::Conflict => Err(unfit()),
+        }
+    }
+}
+
 impl Table {
-    /// Like [`Table::write`], for keys of any shards and up to the limits of a transaction. A batch that fits one log entry of
+    /// Like [`Table::write`], up to the limits of a transaction. A batch that fits one log entry of
     /// one shard is an ordinary write.
     pub async fn write_atomic(&self, batch: Batch) -> Result<WriteOutcome> {
-        self.write_across_shards(self.stored_batch(batch)).await
+        self.write_across_shards(batch).await
     }
 
     fn write_across_shards(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
@@ -26,10 +43,7 @@ impl Table {
                     Err(Unanswered::Regroup) => {}
                     result => return result.map_err(Unanswered::into_error),
                 },
-                (Ok(_), Some(gateway))
-                    if batch.len() <= BATCH_LEN_MAX
-                        && batch.mutations.windows(2).all(|pair| pair[0].key.hash == pair[1].key.hash) =>
-                {
+                (Ok(_), Some(gateway)) if batch.len() <= BATCH_LEN_MAX && !batch.has_several_hash_keys() => {
                     return gateway.write(batch).await;
                 }
                 _ => {}
@@ -38,15 +52,13 @@ impl Table {
         })
     }
 
-    /// Writes plain puts and deletes atomically, in any shards. Like a single put, they need the primary site only if they replace
-    /// a Redis collection, or must follow the session's writes there.
-    pub(crate) fn write_at_secondary_site(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
+    /// Commits a batch whose keys are in several shards. Like a single put, plain puts and deletes at a secondary site need the
+    /// primary only if they replace a Redis collection, or must follow the session's writes there.
+    pub(crate) fn write_divided(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
         Box::pin(async move {
-            if let Ok(mutations) = batch.clone().encode_large(self.partitioning()) {
-                match self.write_encoded(mutations).await {
-                    Err(Unanswered::Regroup) => {}
-                    result => return result.map_err(Unanswered::into_error),
-                }
+            let is_plain = batch.mutations.iter().all(Mutation::is_plain);
+            if !is_plain || !self.is_at_secondary_site() || self.needs_move(batch.keys()) {
+                return self.commit_batch(Commit::new(), batch).await;
             }
             let encode = |mutation: &Mutation| mutation.clone().encode(self.partitioning());
             let mutations: Vec<_> = batch.mutations.iter().map(encode).collect::<Result<_>>()?;
@@ -66,14 +78,7 @@ impl Table {
     }
 
     async fn commit_batch(&self, commit: Commit, batch: Batch) -> Result<WriteOutcome> {
-        let commit = batch.into_iter().fold(commit, |commit, mutation| commit.write(self, mutation));
-        match commit.with_results().run().await? {
-            CommitOutcome::Committed { changes, .. } => Ok(WriteOutcome::Applied(changes)),
-            CommitOutcome::ConditionFailed { index, current } => {
-                Ok(WriteOutcome::ConditionFailed { index, current })
-            }
-            CommitOutcome::Conflict => Err(unfit()),
-        }
+        commit.with_batch(self, batch).run().await?.of_batch()
     }
 
     /// Returns the records at `keys` at one moment, in their order. Up to [`VIEW_KEYS_MAX`] keys of one shard take one ordinary
@@ -84,7 +89,7 @@ impl Table {
         with_values: bool,
     ) -> Result<Vec<Option<Record>>> {
         let wanted = if with_values { ValueWanted::Yes } else { ValueWanted::No };
-        let keys = keys.into_iter().map(|key| self.stored_key(key)).collect();
+        let keys = keys.into_iter().map(Into::into).collect();
         let mut records = self.read_across_shards(keys, wanted).await?;
         if !with_values {
             records.iter_mut().flatten().for_each(|record| record.value.clear());
@@ -99,6 +104,9 @@ impl Table {
     ) -> BoxFuture<'_, Result<Vec<Option<Record>>>> {
         Box::pin(async move {
             super::parts::check_records(keys.len())?;
+            if self.has_two_forms(&keys) {
+                return self.read_names(&keys, wanted, false).await;
+            }
             // Without values, no number of keys makes a store's answer too large.
             let is_small = matches!(wanted, ValueWanted::No) && self.through_gateway().is_none();
             let len_max = if is_small { BATCH_LEN_MAX } else { VIEW_KEYS_MAX };

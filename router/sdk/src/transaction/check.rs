@@ -87,14 +87,9 @@ pub(super) fn both(a: Option<bool>, b: Option<bool>) -> Option<bool> {
 }
 
 impl Table {
-    /// Returns the handle through which a transaction reaches this table. It takes stored keys.
+    /// Returns the handle through which a transaction reaches this table.
     pub(crate) fn for_transaction(&self) -> Self {
-        Self {
-            consistency: Consistency::Linearizable,
-            omits_versions: false,
-            uses_tags: false,
-            ..self.at_primary()
-        }
+        Self { consistency: Consistency::Linearizable, omits_versions: false, ..self.at_primary() }
     }
 
     /// Returns the records at `keys`, in their order, each with its check. The read is linearizable and at the primary site,
@@ -130,8 +125,8 @@ impl Table {
         wanted: ValueWanted,
     ) -> BoxFuture<'_, Result<CheckedRecords>> {
         Box::pin(async move {
-            let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
             let table = self.for_transaction();
+            table.move_keys(&keys).await?;
             let partitioning = table.partitioning();
             let encoded = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<_>>>()?;
             if let Some(gateway) = table.through_gateway() {
@@ -213,7 +208,8 @@ impl Table {
     /// The result has 0 for a mark that was discarded, or whose store is too old to keep marks.
     #[doc(hidden)] // For proxies.
     pub async fn marks(&self, keys: &[Key], action: v1::validate_request::Marks) -> Result<Vec<u32>> {
-        let encode = |key: &Key| self.stored_key(key).encode(self.partitioning());
+        self.move_keys(keys).await?;
+        let encode = |key: &Key| key.encode(self.partitioning());
         let encoded = keys.iter().map(encode).collect::<Result<Vec<_>>>()?;
         let ask = |group: &[usize]| {
             let check = |index: &usize| v1::Check {

@@ -6,7 +6,7 @@ use crate::invoke::Unanswered;
 use crate::once::{OnceError, cause, needs_new_id};
 use crate::own_writes::Touched;
 use crate::table::{FORGETS_MS, REQUEST_IDS_MAX};
-use crate::{Change, Check, Consistency, Error, ErrorCode, Kind, Mutation, Record, Result, Table};
+use crate::{Change, Check, Consistency, Error, ErrorCode, Key, Kind, Mutation, Record, Result, Table};
 use futures::future::{BoxFuture, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Commit {
     /// Adds a mutation. Those of one key apply in order, but every condition refers to the state before the commit.
     pub fn write(mut self, table: &Table, mutation: Mutation) -> Self {
         let index = self.add(table);
-        self.mutations.push((index, table.stored_mutation(mutation)));
+        self.mutations.push((index, mutation));
         self
     }
 
@@ -146,6 +146,13 @@ impl Commit {
             }
             if let Some(gateway) = encoded.tables[0].through_gateway() {
                 return Ok(gateway.commit(&self).await?);
+            }
+            for (index, table) in self.tables.iter().enumerate() {
+                if table.is_converting() {
+                    let written = self.mutations.iter().filter(|(of, _)| *of == index);
+                    let keys: Vec<Key> = written.map(|(_, mutation)| mutation.key().clone()).collect();
+                    table.move_keys(&keys).await?;
+                }
             }
             if self.mutations.is_empty() {
                 match self.validate().await? {

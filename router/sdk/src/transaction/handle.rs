@@ -133,7 +133,6 @@ impl Transaction {
 
     fn read<'a>(&'a self, table: &'a Table, keys: Vec<Key>) -> BoxFuture<'a, Result<Vec<Option<Record>>>> {
         Box::pin(async move {
-            let keys: Vec<Key> = keys.into_iter().map(|key| table.stored_key(key)).collect();
             let partitioning = table.partitioning();
             let encoded = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<_>>>()?;
             let missing: BTreeMap<Bytes, Key> = self.with(table, |work| {
@@ -187,9 +186,7 @@ impl Transaction {
             let ScanOptions { reverse, keys_only, page_len, .. } = options;
             let partitioning = table.partitioning();
             let mut scan = table.with_tops().scan(options)?;
-            scan.refuse_search()?;
-            // The overlay needs every stored record of the keys that a page has passed, so the filter and the limit apply here.
-            let selection = scan.selection.take();
+            // The overlay needs every stored record of the keys that a page has passed, so the limit applies here.
             let limit = limit.min(std::mem::replace(&mut scan.options.limit, usize::MAX));
             let span = scan.options.span.encode(partitioning)?;
             self.with(table, |work| {
@@ -223,9 +220,6 @@ impl Transaction {
                     overlay.record_scan(passed.clone(), page);
                     overlay.scan(&passed, self.core.time.stamp_ms())
                 })?;
-                if let Some(selection) = &selection {
-                    selection.filter_records(&mut visible);
-                }
                 if reverse {
                     visible.reverse();
                 }
@@ -268,7 +262,6 @@ impl Transaction {
                 "a mutation in a transaction cannot have a condition; read the key in the transaction instead",
             ));
         }
-        let mutation = table.stored_mutation(mutation);
         let key = mutation.clone().encode(table.partitioning())?.key;
         self.with(table, |work| {
             work.of(table).overlay.write(key, Mutation { return_previous: false, ..mutation });

@@ -128,6 +128,7 @@ impl Part<'_> {
             indexes: self.mutations.iter().map(|(index, _)| *index).collect(),
             ticket,
             turn: self.turn,
+            ..Default::default()
         }
     }
 }

@@ -65,7 +65,7 @@ pub struct Args {
     /// Do not verify the backup first; corruption then stops the restore partway
     #[arg(long)]
     no_verify: bool,
-    /// Restore even if only one of the two tables has literal keys
+    /// Treat the backup as if no key in it were stored under a {hash tag}
     #[arg(long)]
     ignore_hash_tags: bool,
     #[command(flatten)]

@@ -22,7 +22,6 @@ const PATIENCE_NOTE: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(20);
 /// Nobody is left to take leaders over when all stores end together.
 const STORE_STOP_MS: u64 = 4_000;
-const GRAPH_SHARDS: u32 = 2;
 /// Charts should fill while somebody tries the console.
 const SAMPLE_SECONDS: u32 = 5;
 
@@ -227,7 +226,7 @@ async fn start_graph(
     let maker: undb_graph_proxy::Maker = Box::new(move |name| {
         let admin = admin.clone();
         Box::pin(async move {
-            make_table(&admin, &name, json!({"partitioning": {"type": "hash", "shards": GRAPH_SHARDS}}))
+            make_table(&admin, &name, json!({"partitioning": {"type": "hash"}}))
                 .await
                 .map_err(|failure| failure.message)?;
             wait_for_table(&admin, &name, &[]).await.map_err(|failure| failure.message)

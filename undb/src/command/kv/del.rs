@@ -7,7 +7,8 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
 use std::ffi::OsString;
-use undb_redis::{RedisPart, Selection};
+use undb_redis::RedisPart;
+use undb_sdk::hash_tags::Selection;
 use undb_sdk::{Batch, Key, Kind, Mutation, Span, Table};
 
 const BATCH_LEN: u32 = 1000;
@@ -27,9 +28,6 @@ pub struct Args {
     /// Delete all keys with this prefix; this is not atomic
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// Leave out keys that are stored under a Redis hash tag, instead of searching the whole table for them
-    #[arg(long, requires = "prefix")]
-    skip_tagged: bool,
     #[command(flatten)]
     flags: KeyFlags,
     #[command(flatten)]
@@ -48,7 +46,7 @@ pub async fn run(args: Args) -> Outcome {
                 "an empty prefix would delete every record; use `undb delete table` for that",
             ));
         }
-        let removed = delete_prefix(&args.on.open().await?, prefix, args.skip_tagged).await?;
+        let removed = delete_prefix(&args.on.open().await?, prefix).await?;
         output::line(format!("{removed} deleted"))?;
         return Ok(Exit::Ok);
     }
@@ -69,8 +67,8 @@ pub async fn run(args: Args) -> Outcome {
 
 /// Returns how many records it has deleted, with a Redis value counting as one. Deleting the stored range would be faster, but
 /// that range also holds the keys whose hash tag has the prefix.
-async fn delete_prefix(table: &Table, prefix: Bytes, skips_tagged: bool) -> Outcome<usize> {
-    let selection = Selection::new(table.clone(), Span::Prefix(prefix), skips_tagged)?;
+async fn delete_prefix(table: &Table, prefix: Bytes) -> Outcome<usize> {
+    let selection = Selection::new(table.clone(), Span::Prefix(prefix))?;
     let (mut scan, mut deleted) = (selection.scan(false, true, BATCH_LEN)?, 0);
     while let Some(page) = redis::next_page(&mut scan).await? {
         // Proxies remove unused parts. One may belong to a write that is about to commit.

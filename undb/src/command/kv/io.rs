@@ -92,7 +92,7 @@ impl KeyFlags {
 
 /// Returns the key under which a record is stored.
 ///
-/// Proxies and `undb import` store a key with a Redis hash tag under that tag, and the SDK stores it literally. Whichever
+/// Until a table is converted, proxies and `undb import` store a key with a hash tag under that tag, and the SDK does not. Whichever
 /// record exists is used, so that a write never creates a second one. A new record is literal.
 pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
     super::redis::refuse_field_name(table, key).await?;

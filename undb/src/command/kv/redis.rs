@@ -5,12 +5,10 @@ use crate::exit::{Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
 use undb_redis::export::{ReadError, fields_of};
-use undb_redis::{Importer, RedisPart, SelectionScan, is_redis_top};
+use undb_redis::{Importer, RedisPart, is_redis_top};
+use undb_sdk::hash_tags::SelectionScan;
 use undb_sdk::{ErrorCode, Key, Record, Table};
 use undb_types::redis_kind::{BOOKKEEPING, FIELD, HASH, PAGE, PAGED_STRING};
-
-/// A search that has read this many keys says why it takes long.
-const LONG_SEARCH_KEYS: u64 = 1_000_000;
 
 /// Returns the stored key for a write, unless it is that of a part of a Redis value.
 pub async fn writable(table: &Table, key: &Key) -> Outcome<Key> {
@@ -61,10 +59,8 @@ pub async fn fields(table: &Table, stored: &Key, top: &Record, limit: u64) -> Ou
 /// exists under that sort key stays accessible.
 pub async fn refuse_field_name(table: &Table, key: &Key) -> Outcome<()> {
     let name = Key::new(key.hash.clone(), "");
-    if !key.sort.is_empty()
-        && kind(&table.tagged(), &name).await? == Some(HASH)
-        && kind(table, key).await?.is_none()
-    {
+    let top = if table.hash_tags() { undb_redis::stored_key(name.clone()) } else { name.clone() };
+    if !key.sort.is_empty() && kind(table, &top).await? == Some(HASH) && kind(table, key).await?.is_none() {
         return Err(Failure::invalid(format!(
             "WRONG_KIND: `{}` is a Redis hash, and --sort-key names a separate record, not one of its fields; use \
              `undb resp HGET` or `HSET` for a field, or another key for records with sort keys; nothing was changed",
@@ -74,18 +70,13 @@ pub async fn refuse_field_name(table: &Table, key: &Key) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the next page of a scan, and says on stderr if its search is long or incomplete.
+/// Returns the next page of a scan, and says on stderr if it is incomplete.
 pub async fn next_page(scan: &mut SelectionScan) -> Outcome<Option<Vec<(Key, Record)>>> {
-    let searched = scan.searched;
     let page = scan.next_page().await?;
     if scan.is_search_denied {
         output::note(
             "warning: keys with a hash tag may have been left out, because finding them needs the right to read the whole \
-             table; add --skip-tagged if there are no such keys",
-        );
-    } else if (searched..scan.searched).contains(&LONG_SEARCH_KEYS) {
-        output::note(
-            "undb: searching the table for matching keys with a hash tag; add --skip-tagged if there are none",
+             table until the upgrade is finalized",
         );
     }
     Ok(page)

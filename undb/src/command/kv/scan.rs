@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::ffi::OsString;
 use std::io::Write;
 use undb_import::export::PinnedTable;
-use undb_redis::Selection;
+use undb_sdk::hash_tags::Selection;
 use undb_sdk::{Key, Record, Span, Table};
 use undb_types::redis_kind;
 
@@ -48,9 +48,6 @@ pub struct Args {
     /// List only the records of this key, in sort key order
     #[arg(long, value_name = "KEY")]
     key: Option<OsString>,
-    /// Leave out keys that are stored under a Redis hash tag, instead of searching the whole table for them
-    #[arg(long)]
-    skip_tagged: bool,
     /// List in reverse order
     #[arg(long)]
     reverse: bool,
@@ -99,10 +96,9 @@ pub async fn run(args: Args) -> Outcome {
 async fn print(args: Args, table: Table, span: Span) -> Outcome {
     let keys_only = args.keys_only || args.count;
     let limit = args.limit.unwrap_or(u64::MAX);
-    let selection = Selection::new(table.clone(), span.clone(), args.skip_tagged)?;
+    let selection = Selection::new(table.clone(), span.clone())?;
     let mut scan =
         selection.scan(args.reverse, keys_only, u32::try_from(limit.clamp(1, 1000)).unwrap_or(1000))?;
-    let mut has_warned = false;
     let mut left = limit;
     let mut count: u64 = 0;
     while left > 0 {
@@ -118,14 +114,6 @@ async fn print(args: Args, table: Table, span: Span) -> Outcome {
             left -= 1;
             count += 1;
             let name = selection.name(&key);
-            // Stored keys do not show that an import of this output would overwrite other keys too.
-            let is_other_key = matches!(&span, Span::Within(wanted, _) if *wanted != name.hash);
-            if args.json && is_other_key && !std::mem::replace(&mut has_warned, true) {
-                output::note(format_args!(
-                    "warning: --key also selects the keys with this hash tag, such as `{}`; --skip-tagged leaves them out",
-                    io::shown(&Key::new(name.hash.clone(), ""))
-                ));
-            }
             if !args.count {
                 write_record(&mut out, &args, if hides_internal { &name } else { &key }, &record, !keys_only);
             }

@@ -10,8 +10,8 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use undb_redis::{Selection, SelectionWatch, WatchStart};
 use undb_runtime::Shutdown;
+use undb_sdk::hash_tags::{Selection, SelectionWatch, WatchStart};
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
 use undb_types::redis_kind;
 
@@ -45,9 +45,6 @@ pub struct Args {
     /// Print only the records of this key
     #[arg(long, value_name = "KEY")]
     key: Option<OsString>,
-    /// Leave out keys that are stored under a Redis hash tag, instead of searching the whole table for them
-    #[arg(long)]
-    skip_tagged: bool,
     /// Where to begin: now, start, an RFC 3339 time, or milliseconds since 1970
     #[arg(long, value_name = "WHEN", default_value = "now")]
     from: ChangesFrom,
@@ -72,7 +69,7 @@ pub async fn run(args: Args) -> Outcome {
     let span = span(&args)?;
     let saved = args.cursor.as_deref().map(read_cursor).transpose()?.flatten();
     let from = saved.unwrap_or_else(|| args.from.clone().into());
-    let selection = Selection::new(args.on.open().await?, span, args.skip_tagged)?;
+    let selection = Selection::new(args.on.open().await?, span)?;
     let mut stream = selection.watch(from, true).await.map_err(|error| args.failure(error))?;
     if let Some(warning) = &stream.warning {
         output::note(format_args!("warning: {warning}"));

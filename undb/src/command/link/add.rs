@@ -58,7 +58,7 @@ pub struct Args {
     /// Allow a link between encrypted and unencrypted stores
     #[arg(long, help_heading = "Link")]
     allow_unencrypted: bool,
-    /// Link the table even if it has literal keys at only one of the two sites
+    /// Link the table even if only one site has finalized the upgrade that converts its keys with a {hash tag}
     #[arg(long, help_heading = "Link")]
     ignore_hash_tags: bool,
     #[command(flatten)]
@@ -221,8 +221,8 @@ impl Args {
             let other = sides[1].client.table(&name).await?.at_this_site();
             if other.hash_tags() != has_tags && !self.ignore_hash_tags {
                 return Err(Failure::invalid(format!(
-                    "table {name} has literal keys at only one of the two sites, so Redis and HTTP clients would not find \
-                     keys with a {{tag}}; delete it at the other site, or add --ignore-hash-tags if there are no such keys"
+                    "table {name} stores keys under their hash tags at only one of the two sites; finalize \
+                     the upgrade at both sites, or add --ignore-hash-tags if there are no such keys"
                 )));
             }
             let first_key = undb_sdk::ScanOptions::all().keys_only().page_len(1);

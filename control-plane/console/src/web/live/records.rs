@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use std::time::{Duration, Instant};
-use undb_redis::Selection;
 use undb_redis::export::{ReadError, fields_of};
+use undb_sdk::hash_tags::Selection;
 use undb_sdk::{Client, Key, Options, Record, Result, Span, TlsOptions};
 use undb_types::redis_kind;
 
@@ -47,12 +47,12 @@ pub(super) async fn read(mut options: Options, query: RecordQuery) -> Result<Rec
     let table = Client::connect(options).await?.table(&query.table).await?.at_this_site();
     let fields_max =
         if matches!(query.span, Span::Within(..)) { OPENED_FIELDS_MAX } else { LISTED_FIELDS_MAX };
-    let selection = Selection::new(table.clone(), query.span, false)?;
+    let selection = Selection::new(table.clone(), query.span)?;
     let (mut page, began) = (RecordPage { next: query.cursor, ..RecordPage::default() }, Instant::now());
     loop {
         let wanted = (PAGE_RECORDS - page.records.len()) as u32;
         let mut scan = match &page.next {
-            Some(cursor) => selection.resume_scan(cursor, wanted)?,
+            Some(cursor) => selection.resume_scan(cursor, false, wanted)?,
             None => selection.scan(false, false, wanted)?,
         };
         let found = scan.next_page().await?.unwrap_or_default();

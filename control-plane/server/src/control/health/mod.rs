@@ -142,6 +142,7 @@ impl Control {
         status
             .level_holders
             .splice(..0, self.process_level_holders(&state, super::level::next_level(&state)));
+        self.0.surveys.lock().describe(&state, &mut status);
         status.warnings.extend(self.outdated_process_warnings(&state));
         status.warnings.extend(self.0.health.platform_warnings.lock().clone());
         status.notes.extend(super::links::summary(&state));
@@ -320,6 +321,11 @@ impl ReportSink for Control {
         }
         let error = self.0.health.roster.lock().add(report, self.monotonic_ms()).err();
         v1::ProcessReportResponse { error, ..self.time_response() }
+    }
+
+    async fn survey(&self, request: v1::SurveyRequest) -> Result<v1::SurveyResponse, v1::Error> {
+        self.owned().map_err(|(error, _)| error)?;
+        Ok(self.0.surveys.lock().exchange(&self.0.meta.state(), request, self.monotonic_ms()))
     }
 }
 

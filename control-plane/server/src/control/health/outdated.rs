@@ -28,6 +28,12 @@ impl Control {
         outdated.iter().map(|line| format!("{line}, below the cluster's level {level}; upgrade it")).collect()
     }
 
+    /// Returns true if the cluster has a proxy, which can survey and convert tables.
+    pub(in crate::control) fn has_proxy(&self) -> bool {
+        let now_ms = self.monotonic_ms();
+        self.is_embedded() || self.0.health.roster.lock().of(Cause::Proxy).any(|proxy| proxy.responds(now_ms))
+    }
+
     /// Returns true if this process is part of `undb dev`, whose roles have one build.
     pub(in crate::control) fn is_embedded(&self) -> bool {
         self.0.health.roster.lock().all().any(|process| process.report.is_embedded)

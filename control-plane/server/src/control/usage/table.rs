@@ -171,8 +171,9 @@ pub(in crate::control) fn describe(view: &View<'_>, table: &v1::TableRecord, sta
         let (state, message) = usage.standing(&quota);
         status["quota"] = json!({"state": state, "message": message, "effective": quota});
     }
-    if let Some(BlockedSplits { state, message, .. }) = BlockedSplits::of(table, usage.overdue_shards) {
-        status["splits"] = json!({"state": state, "overdueShards": usage.overdue_shards, "message": message});
+    if let Some(BlockedSplits { message, .. }) = BlockedSplits::of(table, usage.overdue_shards) {
+        status["splits"] =
+            json!({"state": "Never", "overdueShards": usage.overdue_shards, "message": message});
     }
     if !usage.hot_keys.is_empty() {
         status["hotKeys"] = usage.hot_keys.into_iter().map(|(_, words)| words).collect();

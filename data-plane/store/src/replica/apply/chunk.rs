@@ -6,6 +6,7 @@
 //! ```
 //! In version 2 `revision u64 LE | ttl_ms u64 LE` follow `conf`. It is written only once the options have changed (`options.rs`).
 //! Version 3 adds `restore_fence u64 LE`, and is written only while the table is being restored.
+//! Version 4 has the layout of version 3, and means that the shard has the key fence. It needs level 6.
 //!
 //! `conf` is 1 after the first membership of a group and one more after each further one, so that it
 //! is the same on every replica that has applied the same entries.
@@ -16,7 +17,7 @@ use super::options::Options;
 use bytes::{Buf, BufMut, Bytes};
 
 /// The newest version that this build writes and reads.
-pub const FORMAT_VERSION: u8 = 3;
+pub const FORMAT_VERSION: u8 = 4;
 
 const HEAD_LEN: usize = 33;
 
@@ -79,7 +80,7 @@ pub fn decode_prologue(mut chunk: Bytes) -> Result<(u64, Options), ChunkError> {
 
 fn put_head(out: &mut Vec<u8>, conf: u64, options: Options) {
     let has_options = options.revision > 0;
-    out.put_u8(1 + u8::from(has_options) + u8::from(options.restore_fence != 0));
+    out.put_u8(1 + u8::from(has_options) + options.form());
     out.put_u64_le(conf);
     if has_options {
         options.put(out);
@@ -95,7 +96,7 @@ fn take_head(what: &'static str, bytes: &mut Bytes) -> Result<(u64, Options), Ch
         return Err(ChunkError::Malformed(what));
     }
     let conf = bytes.try_get_u64_le().ok();
-    let options = if version == 1 { Some(Options::default()) } else { Options::take(bytes, version == 3) };
+    let options = if version == 1 { Some(Options::default()) } else { Options::take(bytes, version - 2) };
     conf.zip(options).ok_or(ChunkError::Malformed(what))
 }
 
@@ -112,7 +113,7 @@ mod tests {
         let prologue = encode_prologue(0x0102, Options::default());
         assert_eq!(&prologue[..], b"\x01\x02\x01\0\0\0\0\0\0");
         assert_eq!(decode_prologue(prologue), Ok((0x0102, Options::default())));
-        let options = Options { revision: 4, ttl_ms: 5, restore_fence: 0 };
+        let options = Options { revision: 4, ttl_ms: 5, restore_fence: 0, has_key_fence: false };
         let prologue = encode_prologue(3, options);
         assert_eq!(&prologue[..], b"\x02\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0");
         assert_eq!(decode_prologue(prologue), Ok((3, options)));

@@ -12,6 +12,7 @@ use super::compare_message::Question;
 use super::options::{AppliedOptions, Options, is_lease_entry, tracking_of_entry};
 use super::reshape::{self, is_reshape};
 use super::witness::Witness;
+use crate::replica::key_fence::KeyFence;
 use crate::replica::mend::is_unreadable;
 use crate::replica::restore_fence::has_other_write;
 use crate::storage::staging::Staging;
@@ -76,6 +77,7 @@ pub struct ShardMachine {
     pub options: AppliedOptions,
     /// A copy of the fence in `options`, which every request reads.
     restore_fence: AtomicU64,
+    pub(crate) key_fence: KeyFence,
     /// The store's count of bytes of keys and values applied.
     user_bytes: Arc<AtomicU64>,
 }
@@ -91,6 +93,7 @@ impl ShardMachine {
         Ok(Self {
             options,
             restore_fence,
+            key_fence: KeyFence::new(envelope.options.has_key_fence),
             shard,
             care,
             witness,
@@ -161,6 +164,7 @@ impl ShardMachine {
 
     fn set_options(&self, options: Options) {
         self.restore_fence.store(options.restore_fence, Ordering::Release);
+        self.key_fence.set(options.has_key_fence);
         *self.options.lock() = options;
     }
 

@@ -5,7 +5,8 @@
 //! entry     0x81 | revision u64 LE | ttl_ms u64 LE           lists of commands begin with their version, which is lower
 //!           of a tracked table also: | change_retention_ms u64 LE | now_ms u64 LE | the role of its link (`LinkRole`)
 //! fenced    0x82 | revision u64 LE | ttl_ms u64 LE | restore_fence u64 LE | the same for a tracked table
-//! lease     either of these with the shard's present options | change_retention_ms u64 LE | now_ms u64 LE       level 4
+//! names     0x83 | as 0x82, for a shard with the key fence; the restore fence may be 0                          level 6
+//! lease     any of these with the shard's present options | change_retention_ms u64 LE | now_ms u64 LE       level 4
 //! ```
 //! So a replica that was away has them before it can lead. Until the first such entry, those in its descriptor hold.
 //!
@@ -21,7 +22,7 @@ use undb_proto::v1;
 use undb_types::LinkRole;
 
 const MARK: u8 = 0x81;
-const FENCED_MARK: u8 = 0x82;
+const LAST_MARK: u8 = 0x83;
 /// The retention under a backup lease (`changes/lease.rs`). No table has it, because a spec gives whole seconds.
 const LEASE_RETENTION_MS: u64 = 24 * 3600 * 1000 + 1;
 
@@ -34,31 +35,35 @@ pub struct Options {
     pub ttl_ms: u64,
     /// The token of the restore that has exclusive use of the shard, or 0 (`replica/restore_fence.rs`).
     pub restore_fence: u64,
+    /// Ordinary requests may not use keys that are stored under a hash tag (`replica/key_fence.rs`).
+    pub has_key_fence: bool,
 }
 
 /// What a replica has applied; its machine writes it, its writer reads it. Leaf lock.
 pub type AppliedOptions = Arc<Mutex<Options>>;
 
 impl Options {
+    /// Returns the number of the shortest encoding that can hold these options, from 0 to 2.
+    pub fn form(&self) -> u8 {
+        if self.has_key_fence { 2 } else { u8::from(self.restore_fence != 0) }
+    }
+
     pub fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.revision);
         out.put_u64_le(self.ttl_ms);
-        if self.restore_fence != 0 {
+        if self.form() > 0 {
             out.put_u64_le(self.restore_fence);
         }
     }
 
-    pub fn take(bytes: &mut Bytes, is_fenced: bool) -> Option<Self> {
+    pub fn take(bytes: &mut Bytes, form: u8) -> Option<Self> {
         let (revision, ttl_ms) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
-        Some(Self {
-            revision,
-            ttl_ms,
-            restore_fence: if is_fenced { bytes.try_get_u64_le().ok()? } else { 0 },
-        })
+        let restore_fence = if form > 0 { bytes.try_get_u64_le().ok()? } else { 0 };
+        Some(Self { revision, ttl_ms, restore_fence, has_key_fence: form == 2 })
     }
 
     pub fn entry(&self) -> Bytes {
-        let mut out = vec![if self.restore_fence == 0 { MARK } else { FENCED_MARK }];
+        let mut out = vec![MARK + self.form()];
         self.put(&mut out);
         out.into()
     }
@@ -71,8 +76,8 @@ impl Options {
 
     /// None: it is another kind of entry. What a newer build adds behind is passed over.
     pub fn of_entry(payload: &Bytes) -> Option<Self> {
-        let mark = payload.first().filter(|mark| [MARK, FENCED_MARK].contains(mark))?;
-        Self::take(&mut payload.slice(1..), *mark == FENCED_MARK)
+        let mark = payload.first().filter(|mark| (MARK..=LAST_MARK).contains(mark))?;
+        Self::take(&mut payload.slice(1..), mark - MARK)
     }
 
     /// Returns the options for a report. Read `self` before the call, so that the shard's state is at least as new.
@@ -91,7 +96,8 @@ impl Options {
 
     /// An order may come late.
     pub fn newest(self, other: Self) -> Self {
-        if other.revision > self.revision { other } else { self }
+        let has_key_fence = self.has_key_fence || other.has_key_fence;
+        if other.revision > self.revision { Self { has_key_fence, ..other } } else { self }
     }
 
     /// `first_ms`: what the replica was made with.
@@ -138,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_fenced_entry_is_the_golden_one_and_keeps_its_tracking_order() {
-        let options = Options { revision: 3, ttl_ms: 4, restore_fence: 5 };
+        let options = Options { revision: 3, ttl_ms: 4, restore_fence: 5, has_key_fence: false };
         assert_eq!(&options.entry()[..], b"\x82\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0");
         let order = TrackingOrder { retention_ms: 6, now_ms: 7, revision: 3, ..Default::default() };
         let entry = with_tracking(options.entry(), order);
@@ -147,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_lease_entry_is_the_golden_one_and_differs_from_every_order_of_control() {
-        let options = Options { revision: 3, ttl_ms: 4, restore_fence: 0 };
+        let options = Options { revision: 3, ttl_ms: 4, restore_fence: 0, has_key_fence: false };
         let golden = b"\x81\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x01\x5c\x26\x05\0\0\0\0\x07\0\0\0\0\0\0\0";
         assert_eq!(&options.lease_entry(true, 7)[..], golden);
         for (is_leased, retention_ms) in [(true, LEASE_RETENTION_MS), (false, 0)] {
@@ -160,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_entry_is_the_golden_one_and_no_other_is_taken_for_it() {
-        let options = Options { revision: 3, ttl_ms: 0x0102, restore_fence: 0 };
+        let options = Options { revision: 3, ttl_ms: 0x0102, restore_fence: 0, has_key_fence: false };
         assert_eq!(&options.entry()[..], b"\x81\x03\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0");
         assert_eq!(Options::of_entry(&options.entry()), Some(options));
         for other in [Bytes::new(), options.entry().slice(..9), Bytes::from_static(&[1; 17])] {

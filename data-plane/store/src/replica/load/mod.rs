@@ -46,6 +46,8 @@ pub struct Load {
     refused_writes: AtomicU64,
     refused_write_bytes: AtomicU64,
     as_follower: AtomicU64,
+    answered: AtomicU64,
+    answer_micros: AtomicU64,
     /// Requests for the hot key, and those of them that were refused.
     hot_asked: AtomicU64,
     hot_refused: AtomicU64,
@@ -135,6 +137,8 @@ impl Load {
             refused_writes: take(&self.refused_writes),
             refused_write_bytes: take(&self.refused_write_bytes),
             as_follower: take(&self.as_follower),
+            answered: take(&self.answered),
+            answer_seconds: take(&self.answer_micros) / 1e6,
         }
     }
 }

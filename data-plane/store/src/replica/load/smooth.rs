@@ -12,6 +12,8 @@ const SILENT_LOOKS: u32 = 3;
 const SAID_PER_S_MIN: f64 = 2.0;
 /// Of fewer requests no key is hot, whatever its share.
 const HOT_PER_S_MIN: u64 = 100;
+/// Requests that are answered sooner than this, on average, have not waited in a queue.
+const QUEUED_SECONDS_MIN: f64 = 0.002;
 
 /// Of one replica between two looks, or a second. A request counts once for each of its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -26,6 +28,9 @@ pub struct Counts {
     pub refused_write_bytes: f64,
     /// Of the reads, served or not.
     pub as_follower: f64,
+    /// The requests that were answered, each counted once, and the sum of their durations.
+    pub answered: f64,
+    pub answer_seconds: f64,
 }
 
 impl Counts {
@@ -43,6 +48,8 @@ impl Counts {
             refused_writes: mix(self.refused_writes, other.refused_writes),
             refused_write_bytes: mix(self.refused_write_bytes, other.refused_write_bytes),
             as_follower: mix(self.as_follower, other.as_follower),
+            answered: mix(self.answered, other.answered),
+            answer_seconds: mix(self.answer_seconds, other.answer_seconds),
         }
     }
 }
@@ -105,8 +112,15 @@ fn rates(per_s: &Counts) -> v1::ShardLoad {
         asked_bytes_per_s: (per_s.read_bytes + unread_bytes + asked_write_bytes).ceil() as u64,
         asked_write_bytes_per_s: asked_write_bytes.ceil() as u64,
         asked_as_follower_per_s: per_s.as_follower.round() as u64,
+        queue_len: queue_len(per_s),
         ..Default::default()
     }
+}
+
+/// By Little's law, the seconds that requests take in each second are the mean number of requests in progress.
+fn queue_len(per_s: &Counts) -> u32 {
+    let is_queued = per_s.answer_seconds >= per_s.answered * QUEUED_SECONDS_MIN;
+    (per_s.answer_seconds as u32).checked_ilog2().filter(|_| is_queued).map_or(0, |exponent| 1 << exponent)
 }
 
 /// True when a rate is off by more than an eighth and what chance does to so few requests.
@@ -115,7 +129,8 @@ fn differs(said: &v1::ShardLoad, now: &v1::ShardLoad) -> bool {
         let slack = 0.125 + 1.5 / (requests.max(1) as f64).sqrt();
         said.abs_diff(now) as f64 > said.max(1) as f64 * slack
     };
-    is_off(said.reads_per_s, now.reads_per_s, said.reads_per_s)
+    said.queue_len != now.queue_len
+        || is_off(said.reads_per_s, now.reads_per_s, said.reads_per_s)
         || is_off(said.writes_per_s, now.writes_per_s, said.writes_per_s)
         || is_off(said.asked_per_s, now.asked_per_s, said.asked_per_s)
         || is_off(said.asked_as_follower_per_s, now.asked_as_follower_per_s, said.asked_as_follower_per_s)

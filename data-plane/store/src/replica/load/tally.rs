@@ -163,6 +163,12 @@ impl Tally {
         self.found(bytes);
     }
 
+    /// Counts how long the request has been in the store.
+    pub fn took(&self, time: Duration) {
+        self.load.answered.fetch_add(1, Relaxed);
+        self.load.answer_micros.fetch_add(time.as_micros() as u64, Relaxed);
+    }
+
     /// Counts the request by what became of it. One that is sent elsewhere, or is wrong, is neither load nor demand.
     pub fn answered(self, answer: &Answer) {
         let (load, Ask { keys, bytes, is_hot, .. }) = (&self.load, self.ask);

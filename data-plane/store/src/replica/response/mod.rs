@@ -221,6 +221,7 @@ pub struct Reply {
     pub tally: Option<Tally>,
     pub order: Option<Box<CausalOrder>>,
     pub repeatable: Option<Repeatable>,
+    pub tagged_write: Option<super::key_fence::TaggedWrite>,
     pub span: Span,
 }
 
@@ -235,6 +236,7 @@ impl Reply {
             tally: self.tally.take(),
             order: self.order.take(),
             repeatable: None,
+            tagged_write: None,
             comparisons: LongComparisons::default(),
             span: Span::default(),
             ..*self
@@ -263,6 +265,7 @@ impl Reply {
         self.span.end();
         let is_by_follower = self.is_pinned || self.tally.as_ref().is_some_and(Tally::is_by_follower);
         if let Some(tally) = self.tally {
+            tally.took(took);
             tally.answered(&answer);
         }
         let (clock, requests) = (self.order.map(|order| order.clock()), requests_in(&answer));

@@ -150,6 +150,8 @@ impl ArrivalChecks {
         self.authorizer.allow_op(&caller, &mut op)?;
         let open = target.replica.serving()?;
         restore_fence::check_request(&open, header.restore_fence, &op)?;
+        reply.tagged_write =
+            open.machine.key_fence.admit_request(target.replica.partitioning, header, &op)?;
 
         // 4. The table's quota. A turn is no load on the shard, and costs no quota.
         reply.repeatable = Repeatable::of(header, &op, deadline);

@@ -340,6 +340,7 @@ impl Session {
                 tally: None,
                 order: None,
                 repeatable: None,
+                tagged_write: None,
                 comparisons: Default::default(),
                 span: begin_span(kind, &request),
             };
@@ -390,6 +391,7 @@ impl Session {
                 }
                 Ok(Admitted::Pinned(view_id, op, caller)) => {
                     let view = self.kv.reader.views.find(view_id, header.shard_id, &caller);
+                    let view = view.and_then(|view| view.check_keys(header.key_access(), &op).map(|()| view));
                     let serve = serve_pinned(self.kv.reader.clone(), view, op, deadline, reply);
                     return self.kv.lifecycle.tasks.spawn("kv pinned read", serve);
                 }

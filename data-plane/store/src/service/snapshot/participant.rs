@@ -245,7 +245,7 @@ impl SnapshotParticipant {
         };
         let decisions: HashMap<LockId, Commit> = step.committed.iter().filter_map(decision).collect();
         let mut views = HashMap::default();
-        for Pinned { led: Led { replica, table_id, range, .. }, pin, memory } in shards {
+        for Pinned { led: Led { replica, open, table_id, range, .. }, pin, memory } in shards {
             let Some(memory) = memory else { continue };
             let view = PinnedView {
                 records: pin.resolve(|lock| decisions.get(&lock).copied()).map_err(pin_error)?,
@@ -255,6 +255,7 @@ impl SnapshotParticipant {
                 replica: Arc::downgrade(&replica),
                 load: replica.load.clone(),
                 _memory: memory,
+                had_key_fence: open.machine.key_fence.is_raised(),
             };
             views.insert(replica.id.shard.0, Arc::new(view));
         }

@@ -48,6 +48,17 @@ pub struct PinnedView {
     pub(super) load: Arc<Load>,
     /// Pays for the writes of the locks that it keeps.
     pub(super) _memory: Permit,
+    /// The shard had its key fence when it was pinned.
+    pub(super) had_key_fence: bool,
+}
+
+impl PinnedView {
+    /// Refuses a read that could miss a record, because the table has begun to move its tagged records.
+    pub fn check_keys(&self, access: v1::KeyAccess, op: &v1::kv_request::Op) -> Answer {
+        let open = || self.replica.upgrade()?.serving().ok();
+        let has_fence = self.had_key_fence || open().is_some_and(|open| open.machine.key_fence.is_raised());
+        crate::replica::key_fence::check_view(self.partitioning, (self.had_key_fence, has_fence), access, op)
+    }
 }
 
 /// What this store has of one snapshot.

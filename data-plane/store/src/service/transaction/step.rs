@@ -149,6 +149,7 @@ impl TransactionParticipant {
         let home_time_ms = step.home_time_ms.max(stamp_time_ms(prepare.attempt.id.clock));
         self.clock_bound.admit_time(open, home_time_ms, "the transaction")?;
         let part = self.admit_part(target, open, sent, false, step.spans_tables)?;
+        let _tagged_write = open.machine.key_fence.admit_part(target.replica.partitioning, sent)?;
         let (turn, overdraws) = (sent.turn, only_overdraws(&sent.mutations));
         // A home sends no age with a Prepare whose attempt holds no locks.
         let holds_locks = step.began_ms != 0;

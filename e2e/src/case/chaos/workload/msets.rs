@@ -20,8 +20,8 @@ struct Group {
 
 /// Like those of the ledger, its clients are paused until the sites have transactions.
 pub fn subjects(plan: &Plan) -> Vec<Subject> {
-    // The SDK reads what Redis has written, so it finds a key with braces only as long as the table has literal keys.
-    let tag = if plan.has_literal_keys() { "{tag}" } else { "" };
+    // The SDK reads what Redis has written, which it cannot while the table uses hash tags.
+    let tag = if plan.converts_keys() { "" } else { "{tag}" };
     let subject = |group| {
         let name = format!("{KEY_PREFIX}{group}");
         let keys = (0..KEYS_PER_GROUP).map(|nth| format!("{name}{tag}-{nth}")).collect();

@@ -29,10 +29,8 @@ pub fn queues(plan: &Plan) -> Vec<Subject> {
         ..Subject::new(key, 700, Timeline::new(Queue { waiting, running }))
     };
     let untagged = (plan.layout == Layout::OneShard).then(|| subject("a-waiting", "a-waiting", "z-running"));
-    // With literal keys, a hash tag does not keep the lists in one shard.
-    let shares_shard = plan.layout == Layout::OneShard || !plan.has_literal_keys();
-    let tagged = shares_shard.then(|| subject("queue", "{queue}:waiting", "{queue}:running"));
-    untagged.into_iter().chain(tagged).collect()
+    // In an upgrade, these lists are moved from their hash tag to their names.
+    untagged.into_iter().chain([subject("queue", "{queue}:waiting", "{queue}:running")]).collect()
 }
 
 impl Value for Queue {

@@ -38,7 +38,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use undb_runtime::trace::with_trace_context;
 use undb_sdk::SiteSession;
 
@@ -52,6 +52,8 @@ const CALM_GROUPS_MIN: u16 = 4;
 const CALM_GROUPS_MAX: u16 = 128;
 /// A group takes no further job once it has this many keys.
 const GROUP_KEYS_MAX: usize = 1000;
+/// The longest wait for the next pipelines of the connections that a group has just answered.
+const REJOIN_WAIT_MAX: Duration = Duration::from_millis(5);
 const CONTENDED_LANES_MAX: usize = 4096;
 
 /// Which jobs of a table and user share a lane.
@@ -80,6 +82,8 @@ pub struct Lanes(Mutex<State>);
 struct State {
     /// The lanes in which a group is running, each with the jobs that wait.
     running: HashMap<Lane, VecDeque<Waiting>>,
+    /// The lanes of pipelines that delay their next group, each with the number of jobs that ends the wait.
+    gathering: HashMap<Lane, (usize, oneshot::Sender<()>)>,
     /// The lanes that have met other writers lately. It is separate, because a busy lane is often empty for a moment.
     contended: HashMap<Lane, Contention>,
 }
@@ -133,10 +137,27 @@ impl Lanes {
         let cx = waiting.front()?.0.cx.clone();
         let keys = match &lane.1 {
             // A turn at a hash tag also covers the keys of later jobs, and those that scripts have not declared.
-            Route::Named(name) if cx.keys.untagged().is_some() => vec![name.clone()],
+            Route::Named(name) if cx.keys.uses_hash_tags() => vec![name.clone()],
             _ => waiting.iter().take(GROUP_LEN_MAX).flat_map(|(job, _)| job.names()).collect(),
         };
         Some((cx, keys))
+    }
+
+    /// Waits until `count` further jobs have joined a lane. A transaction across shards costs about the same for any number of
+    /// pipelines, and without this wait busy connections would settle into two groups that alternate.
+    async fn gather(&self, lane: &Lane, count: usize, patience: Duration) {
+        let (sender, complete) = oneshot::channel();
+        {
+            let mut state = self.0.lock();
+            let Some(waiting) = state.running.get(lane) else { return };
+            if waiting.iter().map(|(job, _)| job.puts.len()).sum::<usize>() >= GROUP_KEYS_MAX {
+                return;
+            }
+            let wanted = waiting.len() + count;
+            state.gathering.insert(lane.clone(), (wanted, sender));
+        }
+        let _continues_without = timeout(patience, complete).await;
+        self.0.lock().gathering.remove(lane);
     }
 
     fn next_group(&self, lane: &Lane) -> (Vec<Job>, Vec<oneshot::Sender<Outcome>>) {
@@ -162,7 +183,7 @@ impl Job {
     pub(super) async fn run_in(self, route: Route) -> Outcome {
         let (collections, lane) = (self.cx.collections.clone(), (self.cx.keys.scope(), route));
         let (queued, is_first) = {
-            let State { running, contended } = &mut *collections.lanes.0.lock();
+            let State { running, gathering, contended } = &mut *collections.lanes.0.lock();
             let (waiting, is_first) = match running.entry(lane.clone()) {
                 Entry::Occupied(waiting) => (waiting.into_mut(), false),
                 Entry::Vacant(free) => (free.insert(VecDeque::new()), true),
@@ -172,6 +193,12 @@ impl Job {
             } else {
                 let (sender, receiver) = oneshot::channel();
                 waiting.push_back((self, sender));
+                if lane.1 == Route::Pipelines
+                    && gathering.get(&lane).is_some_and(|(wanted, _)| waiting.len() >= *wanted)
+                {
+                    // Dropping the sender ends the wait.
+                    gathering.remove(&lane);
+                }
                 (Ok(receiver), is_first)
             }
         };
@@ -237,11 +264,17 @@ impl Occupied {
         self.has_group = true;
         let sites = SiteSession::union(jobs.iter().map(|job| &job.sites));
         let traced = jobs.iter().find_map(|job| job.trace);
+        let (count, began) = (jobs.len(), Instant::now());
         let (outcomes, occupied) =
             with_trace_context(traced, sites.clone().scope(self.run(&jobs, contender))).await;
         let left = jobs.into_iter().skip(outcomes.len());
         let mut senders = senders.into_iter();
         answer(outcomes, &mut senders);
+        if let Some(Self { collections, lane: lane @ (_, Route::Pipelines), .. }) = &occupied
+            && count > 1
+        {
+            collections.lanes.gather(lane, count, REJOIN_WAIT_MAX.min(began.elapsed() / 2)).await;
+        }
         drop(occupied);
         sites.scope(run_apart(left.zip(senders).collect())).await;
     }

@@ -54,7 +54,7 @@ type request struct {
 	StaleMs          *int64 `json:"stale_ms"`
 	FromStart        bool   `json:"from_start"`
 	FromMs           int64  `json:"from_ms"`
-	Tagged, Now      bool
+	Now              bool
 	Label            string
 	Shards, Replicas int
 	TTLMs            int64   `json:"ttl_ms"`

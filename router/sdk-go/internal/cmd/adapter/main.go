@@ -80,7 +80,7 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 		}
 		return object{}, client.DeleteTable(ctx, r.Table)
 	}
-	table, err := open(ctx, client, r.Table, r.Tagged)
+	table, err := client.Table(ctx, r.Table)
 	if err != nil {
 		return nil, err
 	}
@@ -130,14 +130,6 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 		return a.next(ctx, r)
 	}
 	return a.runOnLock(ctx, table, r)
-}
-
-func open(ctx context.Context, client *undb.Client, name string, isTagged bool) (*undb.Table, error) {
-	table, err := client.Table(ctx, name)
-	if err == nil && isTagged {
-		table = table.Tagged()
-	}
-	return table, err
 }
 
 func listTables(ctx context.Context, client *undb.Client, name string) (object, error) {
@@ -201,7 +193,7 @@ func (a *adapter) transact(ctx context.Context, client *undb.Client, table *undb
 				}
 				continue
 			}
-			used, err := open(ctx, client, cmp.Or(step.Table, r.Table), step.Tagged)
+			used, err := client.Table(ctx, cmp.Or(step.Table, r.Table))
 			if err != nil {
 				return err
 			}

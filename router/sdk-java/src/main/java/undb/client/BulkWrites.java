@@ -72,17 +72,11 @@ final class BulkWrites {
         "an empty prefix or a range without bounds would delete every record of table \""
             + table.name()
             + "\"; pass Span.all() if you mean that");
-    var selection = new Selection(span, table.usesTags());
-    Pb.Site site = table.options().getSite();
-    if (!selection.isExact) {
-      return deleteEach(
-          operation, table.withOptions(Pb.ReadOptions.newBuilder().setSite(site)), span);
-    }
     var request =
         Pb.DeleteRangeRequest.newBuilder()
             .setTable(table.name())
-            .setSpan(selection.stored.message)
-            .setSite(site)
+            .setSpan(span.message)
+            .setSite(table.options().getSite())
             .build();
     return Retries.call(
             operation,
@@ -90,36 +84,5 @@ final class BulkWrites {
             GatewayGrpc.getDeleteRangeMethod(),
             request)
         .thenApply(Pb.DeleteRangeResponse::getDeleted);
-  }
-
-  /** Deletes the records of a span by their keys, because other records are stored among them. */
-  private static CompletableFuture<Long> deleteEach(
-      Operation operation, TableRef table, Span span) {
-    var scan = new Scan(table, span, ScanOptions.defaults().keysOnly());
-    var deleted = new AtomicLong();
-    return scan.forEachPage(
-            operation,
-            page -> {
-              // A batch of different hash keys would stop the table's splits.
-              Iterator<List<Mutation>> batches =
-                  page.records().stream()
-                      .map(record -> Mutation.delete(record.key()))
-                      .collect(Collectors.groupingBy(delete -> table.stored(delete.key()).hash))
-                      .values()
-                      .iterator();
-              return Futures.whileTrue(
-                  batches::hasNext,
-                  () ->
-                      table
-                          .batch(
-                              operation,
-                              batches.next(),
-                              Pb.BatchRequest.newBuilder().setTableId(scan.identity.id()))
-                          .thenAccept(results ->
-                              deleted.addAndGet(
-                                  results.stream().filter(WriteResult::existed).count())));
-            })
-        .thenCompose(_ -> scan.identity.confirm(operation, table))
-        .thenApply(_ -> deleted.get());
   }
 }

@@ -33,10 +33,6 @@ public final class KeyValue {
     };
   }
 
-  KeyValue withKey(Key name) {
-    return new KeyValue(name, message);
-  }
-
   /** Returns the record's key. */
   public Key key() {
     return key;

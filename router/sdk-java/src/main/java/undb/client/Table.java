@@ -52,26 +52,6 @@ public final class Table extends TableReader {
     return new Table(ref.withTimeout(Arguments.timeout(timeout)));
   }
 
-  /**
-   * Returns the table with the key names of Redis, HTTP and {@code undb import}, which store <code>
-   * user:{42}</code> under its tag. This call asks the gateway, so keep its result.
-   *
-   * <p>All calls then take and return those names, and spans select by them. {@link Span#between},
-   * and a prefix that lacks a whole tag, read the keys of the whole table. Records that were
-   * written under such a name without this method are different records, which the result does not
-   * see.
-   */
-  public Table tagged() {
-    return OperationFuture.await(taggedAsync());
-  }
-
-  /** Is the asynchronous form of {@link #tagged}. */
-  public CompletableFuture<Table> taggedAsync() {
-    return start(operation ->
-        ref.describe(operation)
-            .thenApply(described -> new Table(ref.withTags(described.getHashTags()))));
-  }
-
   /** Writes a value. */
   public WriteResult put(String key, String value) {
     return write(Mutation.put(key, value));
@@ -154,8 +134,8 @@ public final class Table extends TableReader {
   }
 
   /**
-   * Applies up to 1,000 mutations atomically. They must be in one shard, which one hash key
-   * ensures.
+   * Applies up to 1,000 mutations atomically. Keys in several shards make the batch a
+   * transaction.
    */
   public List<WriteResult> batch(List<Mutation> mutations) {
     return OperationFuture.await(batchAsync(mutations));

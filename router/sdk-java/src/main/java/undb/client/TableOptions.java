@@ -21,12 +21,12 @@ public final class TableOptions {
     return new TableOptions(Pb.TableSettings.getDefaultInstance(), false, Duration.ofSeconds(60));
   }
 
-  /** Spreads the keys over 8 shards by their hash, instead of keeping them in order. */
+  /** Spreads the keys by their hash, instead of keeping them in order. */
   public TableOptions hashed() {
     return with(settings.toBuilder().setHashed(true));
   }
 
-  /** Makes it a hash table with this many shards. */
+  /** Makes it a hash table that begins with this many shards. */
   public TableOptions shards(int shards) {
     Arguments.check(shards > 0, "shards must be at least 1");
     return with(settings.toBuilder().setShards(shards));
@@ -37,7 +37,7 @@ public final class TableOptions {
     return with(settings.toBuilder().clearSplitKeys().addAllSplitKeys(keys));
   }
 
-  /** Stores every key under its own name, so that all clients address the same records. */
+  /** Stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is finalized. */
   public TableOptions literalKeys() {
     return with(settings.toBuilder().setLiteralKeys(true));
   }

@@ -24,7 +24,6 @@ record TableRef(
     IdempotencyKeys keys,
     Duration timeout,
     Pb.ReadOptions options,
-    boolean usesTags,
     Snapshot snapshot) {
   private static final int BATCH_LENGTH_MAX = 1000;
   private static final int MULTI_GET_KEYS_MAX = 10_000;
@@ -37,20 +36,15 @@ record TableRef(
         new IdempotencyKeys(),
         gateways.timeout,
         Pb.ReadOptions.getDefaultInstance(),
-        false,
         null);
   }
 
   TableRef withTimeout(Duration other) {
-    return new TableRef(gateways, name, keys, other, options, usesTags, snapshot);
+    return new TableRef(gateways, name, keys, other, options, snapshot);
   }
 
   TableRef withOptions(Pb.ReadOptions.Builder other) {
-    return new TableRef(gateways, name, keys, timeout, other.build(), usesTags, snapshot);
-  }
-
-  TableRef withTags(boolean other) {
-    return new TableRef(gateways, name, keys, timeout, options, other, snapshot);
+    return new TableRef(gateways, name, keys, timeout, other.build(), snapshot);
   }
 
   TableRef withoutValues() {
@@ -59,19 +53,14 @@ record TableRef(
 
   TableRef in(Snapshot other) {
     return new TableRef(
-        gateways, name, keys, timeout, Pb.ReadOptions.getDefaultInstance(), usesTags, other);
+        gateways, name, keys, timeout, Pb.ReadOptions.getDefaultInstance(), other);
   }
 
-  Key stored(Key key) {
-    return usesTags ? Tags.stored(key) : key;
-  }
-
-  Pb.Mutation stored(Mutation mutation) {
+  static Pb.Mutation checked(Mutation mutation) {
     Arguments.check(
         !mutation.message.hasCheck() || mutation.message.hasCondition(),
         "a check needs one of ifExists, ifAbsent, ifVersion and ifValue");
-    Key key = stored(mutation.key());
-    return mutation.message.toBuilder().setKey(key.hash).setSortKey(key.sort).build();
+    return mutation.message;
   }
 
   CompletableFuture<Pb.DescribeResponse> describe(Operation operation) {
@@ -83,12 +72,11 @@ record TableRef(
   }
 
   CompletableFuture<Optional<KeyValue>> get(Operation operation, Key key) {
-    Key stored = stored(key);
     var request =
         Pb.GetRequest.newBuilder()
             .setTable(name)
-            .setKey(stored.hash)
-            .setSortKey(stored.sort)
+            .setKey(key.hash)
+            .setSortKey(key.sort)
             .setOptions(options)
             .build();
     CompletableFuture<Pb.GetResponse> response =
@@ -106,7 +94,7 @@ record TableRef(
   }
 
   CompletableFuture<List<Optional<KeyValue>>> getMany(Operation operation, List<Key> names) {
-    return getStored(operation, names.stream().map(this::stored).toList())
+    return getStored(operation, names)
         .thenApply(found ->
             IntStream.range(0, names.size())
                 .mapToObj(index -> KeyValue.of(names.get(index), found.get(index)))
@@ -198,7 +186,7 @@ record TableRef(
     request
         .setTable(name)
         .setSite(options.getSite())
-        .addAllMutations(mutations.stream().map(this::stored).toList());
+        .addAllMutations(mutations.stream().map(TableRef::checked).toList());
     return IdempotentWrite.batch(operation, this, request.build())
         .thenApply(response -> {
           if (!response.getApplied()) {

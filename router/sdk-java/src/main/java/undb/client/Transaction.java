@@ -117,7 +117,7 @@ public final class Transaction {
    */
   public synchronized void write(Table table, Mutation mutation) {
     TransactionTable state = use(table.ref);
-    Pb.Mutation stored = table.ref.stored(mutation);
+    Pb.Mutation stored = TableRef.checked(mutation);
     Arguments.check(
         !stored.hasCondition() && !stored.getReturnPrevious(),
         "a write in a transaction takes no condition or returnPrevious; read the key instead");
@@ -186,7 +186,7 @@ public final class Transaction {
       Operation operation, TableRef table, List<Key> names) {
     TransactionTable state = use(table);
     List<Key> unread =
-        names.stream().map(table::stored).distinct().filter(state::needsRead).toList();
+        names.stream().distinct().filter(state::needsRead).toList();
     return readChecked(operation, withChecks(table), unread)
         .thenApply(results -> {
           synchronized (this) {
@@ -196,7 +196,7 @@ public final class Transaction {
               state.noteGet(unread.get(index), result.hasRecord() ? result.getRecord() : null);
             }
             return names.stream()
-                .map(name -> state.get(table.stored(name)).map(record -> record.withKey(name)))
+                .map(state::get)
                 .toList();
           }
         });
@@ -225,7 +225,7 @@ public final class Transaction {
           .addWritesBuilder()
           .setTable(table.name())
           .setMutation(
-              table.stored(Mutation.check(lock.key()).ifValue(LockKey.value(lock.holder()))));
+              TableRef.checked(Mutation.check(lock.key()).ifValue(LockKey.value(lock.holder()))));
     }
     tables.forEach((name, state) ->
         state.writes.values().stream()

@@ -21,7 +21,7 @@ final class TransactionScan {
   private final Transaction transaction;
   private final TransactionTable state;
   private final TableRef table;
-  private final Selection selection;
+  private final Span span;
   private final int limit;
   private final boolean isReverse;
   private final Set<Key> seen = new HashSet<>();
@@ -42,20 +42,16 @@ final class TransactionScan {
     this.transaction = transaction;
     this.state = state;
     this.table = table;
-    this.selection = new Selection(span, table.usesTags());
+    this.span = span;
     this.limit = limit;
     this.isReverse = isReverse;
-    this.unpassed = KeyRange.of(selection.stored.message);
-    if (selection.isSearch) {
-      throw new NotSupportedException(
-          "keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole table; scan one key, or a prefix with a whole tag");
-    }
+    this.unpassed = KeyRange.of(span.message);
   }
 
   CompletableFuture<List<KeyValue>> run(Operation operation) {
     // Only the gateway knows the order of a whole hash table.
     CompletableFuture<Boolean> order =
-        selection.stored.isWholeTable()
+        span.isWholeTable()
             ? table.describe(operation).thenApply(Pb.DescribeResponse::getOrdered)
             : completedFuture(true);
     return order
@@ -78,10 +74,9 @@ final class TransactionScan {
           isFinished = cursor.isEmpty();
           synchronized (transaction) {
             records.addAll(
-                selection.filter(
-                    pass(page.keys(), isSorted).stream()
-                        .flatMap(key -> state.getAsScanned(key).stream())
-                        .toList()));
+                pass(page.keys(), isSorted).stream()
+                    .flatMap(key -> state.getAsScanned(key).stream())
+                    .toList());
           }
         });
   }
@@ -113,14 +108,14 @@ final class TransactionScan {
 
   private CompletableFuture<TransactionTable.PageKeys> readPage(
       Operation operation, int pageSize, int wanted) {
-    var request = new TransactionTable.PageRequest(selection.stored.message, isReverse, cursor);
+    var request = new TransactionTable.PageRequest(span.message, isReverse, cursor);
     synchronized (transaction) {
       if (state.pages.containsKey(request)) {
         return completedFuture(state.pages.get(request));
       }
     }
     return table
-        .scanPage(operation, selection.stored, isReverse, cursor, pageSize)
+        .scanPage(operation, span, isReverse, cursor, pageSize)
         .thenCompose(page -> {
           if (Math.min(page.getEntriesCount(), pageSize) > wanted) {
             // The page was enlarged to pass hidden records. Its check would cause conflicts

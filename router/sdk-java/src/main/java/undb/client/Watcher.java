@@ -26,7 +26,6 @@ public final class Watcher implements AutoCloseable {
   private record Position(String cursor, long watermarkMillis) {}
 
   private final TableRef table;
-  private final Selection selection;
   private final Operation receiving;
   private final Deque<Event> unread = new ArrayDeque<>();
   private Pb.WatchRequest request;
@@ -53,12 +52,11 @@ public final class Watcher implements AutoCloseable {
 
   Watcher(TableRef table, Span span, WatchStart start) {
     this.table = table;
-    this.selection = new Selection(span, table.usesTags());
     this.received = new Position(start.request.getCursor(), 0);
     this.delivered = received;
     this.receiving = new Operation(table.gateways());
     this.request =
-        start.request.toBuilder().setTable(table.name()).setSpan(selection.stored.message).build();
+        start.request.toBuilder().setTable(table.name()).setSpan(span.message).build();
   }
 
   private static Backoff reopenPauses() {
@@ -233,10 +231,7 @@ public final class Watcher implements AutoCloseable {
     List<Event> events = new ArrayList<>();
     try {
       for (Pb.WatchResponse.Event sent : response.getEventsList()) {
-        Key name = selection.name(new Key(sent.getKey(), sent.getSortKey()));
-        if (name != null) {
-          events.add(new Event(name, sent));
-        }
+        events.add(new Event(new Key(sent.getKey(), sent.getSortKey()), sent));
       }
     } catch (NotSupportedException unknownType) {
       dropStream();

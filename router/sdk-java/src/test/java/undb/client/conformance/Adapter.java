@@ -96,10 +96,9 @@ public final class Adapter {
 
   private Table table(JsonObject request) {
     Table table = client.table(request.get("table").getAsString());
-    Table named = Json.flag(request, "tagged") ? table.tagged() : table;
     return Json.duration(request, "stale_ms")
-        .map(age -> age.isNegative() ? named.anyStaleness() : named.stale(age))
-        .orElse(named);
+        .map(age -> age.isNegative() ? table.anyStaleness() : table.stale(age))
+        .orElse(table);
   }
 
   private Map<String, Object> run(JsonObject request) throws InterruptedException {
@@ -204,10 +203,7 @@ public final class Adapter {
     client.runTransaction(transaction -> {
       List<Object> reads = new ArrayList<>();
       for (JsonObject step : Json.list(request, "steps", JsonElement::getAsJsonObject)) {
-        Table used =
-            Json.flag(step, "tagged")
-                ? table.tagged()
-                : client.table(Json.string(step, "table").orElse(table.name()));
+        Table used = client.table(Json.string(step, "table").orElse(table.name()));
         switch (step.get("op").getAsString()) {
           case "intrude" -> table.batch(runs.isEmpty() ? mutations(step) : List.of());
           case "fence" -> transaction.fence(locks.get(step.get("name").getAsString()));

@@ -3,15 +3,15 @@
 //! A cursor is one byte that names the part, followed by the SDK's cursor in that part.
 
 use super::Selection;
+use crate::{Check, Error, ErrorCode, Key, Record, Result, Scan, ScanOptions, Span};
 use bytes::Bytes;
 use std::collections::VecDeque;
-use undb_sdk::{Error, ErrorCode, Key, Record, Result, Scan, ScanOptions, Span};
 use undb_types::encode_key;
 
 const SEARCH_PAGE_LEN: u32 = 10_000;
 const PAGE_BYTES: usize = 1 << 20;
-const IN_OWN_RANGE: u8 = b'r';
-const IN_SEARCH: u8 = b's';
+const IN_OWN_RANGE: u8 = SelectionScan::IN_OWN_RANGE;
+const IN_SEARCH: u8 = SelectionScan::IN_SEARCH;
 
 /// A scan of a selection. It returns stored keys.
 pub struct SelectionScan {
@@ -30,6 +30,15 @@ pub struct SelectionScan {
     pub is_search_denied: bool,
     /// The records of the last page were read at one moment.
     pub is_page_of_one_moment: bool,
+    /// If it is set, the scan adds a check for each range that it has read.
+    pub checks: Option<Vec<Check>>,
+}
+
+async fn read_page(scan: &mut Scan, checks: &mut Option<Vec<Check>>) -> Result<Option<Vec<(Key, Record)>>> {
+    let Some(checks) = checks else { return scan.next_page().await };
+    let Some((page, check)) = scan.next_page_checked().await? else { return Ok(None) };
+    checks.push(check);
+    Ok(Some(page))
 }
 
 impl Selection {
@@ -38,18 +47,22 @@ impl Selection {
         self.open_scan(reverse, keys_only, page_len, None, None)
     }
 
-    /// Continues a forward scan with values at a [`SelectionScan::cursor`].
-    pub fn resume_scan(&self, cursor: &Bytes, page_len: u32) -> Result<SelectionScan> {
+    /// Continues a forward scan at a [`SelectionScan::cursor`].
+    pub fn resume_scan(&self, cursor: &Bytes, keys_only: bool, page_len: u32) -> Result<SelectionScan> {
+        let invalid = |why: &str| {
+            Err(Error::Rejected {
+                code: ErrorCode::InvalidArgument,
+                message: format!("{why}; start again without it"),
+            })
+        };
         match cursor.first() {
-            Some(&IN_OWN_RANGE) => self.open_scan(false, false, page_len, Some(cursor.slice(1..)), None),
-            Some(&IN_SEARCH) => {
-                let scan = self.open_scan(false, false, page_len, None, Some(cursor.slice(1..)))?;
+            Some(&IN_OWN_RANGE) => self.open_scan(false, keys_only, page_len, Some(cursor.slice(1..)), None),
+            Some(&IN_SEARCH) if self.table.hash_tags() => {
+                let scan = self.open_scan(false, keys_only, page_len, None, Some(cursor.slice(1..)))?;
                 Ok(SelectionScan { own_range: None, ..scan })
             }
-            _ => Err(Error::Rejected {
-                code: ErrorCode::InvalidArgument,
-                message: "the cursor is invalid; start again without it".into(),
-            }),
+            Some(&IN_SEARCH) => invalid("the table's keys have been converted since this cursor was made"),
+            _ => invalid("the cursor is invalid"),
         }
     }
 
@@ -81,11 +94,17 @@ impl Selection {
             searched: 0,
             is_search_denied: false,
             is_page_of_one_moment: true,
+            checks: None,
         })
     }
 }
 
 impl SelectionScan {
+    /// The first byte of a cursor in the span's own range.
+    pub const IN_OWN_RANGE: u8 = b'r';
+    /// The first byte of a cursor in the search for tagged keys.
+    pub const IN_SEARCH: u8 = b's';
+
     /// Returns where the next page of a forward scan begins, or `None` at its end.
     pub fn cursor(&self) -> Option<Bytes> {
         let (part, position) = match (self.own_range.as_ref().and_then(Scan::cursor), self.matches.front()) {
@@ -102,10 +121,13 @@ impl SelectionScan {
     /// Returns the next page, which can be empty, or `None` at the end. Fails if the table has been replaced.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
         if let Some(own_range) = &mut self.own_range
-            && let Some(mut page) = own_range.next_page().await?
+            && let Some(mut page) = read_page(own_range, &mut self.checks).await?
         {
             page.retain(|(key, _)| self.selection.contains(key));
             return Ok(Some(page));
+        }
+        if self.search.is_some() && !self.selection.table.hash_tags() {
+            return Err(self.selection.table.still_converting());
         }
         if self.matches.is_empty() && !self.search_further().await? {
             return Ok(None);
@@ -130,7 +152,7 @@ impl SelectionScan {
     /// Reads one page of the search. Returns false at its end.
     async fn search_further(&mut self) -> Result<bool> {
         let Some(search) = &mut self.search else { return Ok(false) };
-        let page = match search.next_page().await {
+        let page = match read_page(search, &mut self.checks).await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => {
                 self.is_search_denied = true;
                 None

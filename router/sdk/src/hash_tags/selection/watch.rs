@@ -7,7 +7,7 @@
 //! continues to read only the span's own range, because it has no position for the rest of the table.
 
 use super::Selection;
-use undb_sdk::{ChangeBatch, ChangeStream, ChangesFrom, Error, ErrorCode, Result, Span};
+use crate::{ChangeBatch, ChangeStream, ChangesFrom, Error, ErrorCode, Result, Span};
 use undb_types::KeyRange;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn the_checksum_in_saved_cursors_never_changes() {
-        let range = Span::Prefix("user:".into()).encode(undb_sdk::Partitioning::Range).expect("a range");
-        assert_eq!(checksum(&range), include_str!("../../tests/golden/watch-cursor-checksum.txt").trim());
+        let range = Span::Prefix("user:".into()).encode(crate::Partitioning::Range).expect("a range");
+        assert_eq!(checksum(&range), include_str!("../../../tests/golden/watch-cursor-checksum.txt").trim());
     }
 }
