@@ -68,16 +68,9 @@ func pausePolling(ctx context.Context, round int) bool {
 	return sleep(ctx, backoff(firstPollRound+round))
 }
 
-// forLocks returns the table with linearizable calls at its primary site.
-func (t *Table) forLocks() *Table {
-	table := forTransaction(t)
-	table.wantsTags = t.wantsTags
-	return table
-}
-
 // LockHolder returns who holds the lock with this key, or nil. The read is linearizable and at the primary site.
 func (t *Table) LockHolder(ctx context.Context, key Key) (*LockHolder, error) {
-	record, err := t.forLocks().Get(ctx, key)
+	record, err := forTransaction(t).Get(ctx, key)
 	if errors.Is(err, ErrNotFound) {
 		return nil, nil
 	} else if err != nil {
@@ -160,7 +153,7 @@ func (t *Table) beginAcquisition(key Key, options LockOptions) (*acquisition, er
 	if !utf8.ValidString(options.Label) {
 		return nil, invalid("the label of a lock must be UTF-8")
 	}
-	a := &acquisition{LockOptions: options, table: t.forLocks(), pinned: t.pinned(), key: key, idPrefix: rand.Text() + "-"}
+	a := &acquisition{LockOptions: options, table: forTransaction(t), pinned: t.pinned(), key: key, idPrefix: rand.Text() + "-"}
 	return a, checkSize("bytes of a lock's label", len(options.Label), lockLabelBytesMax)
 }
 
@@ -358,7 +351,8 @@ func (l *Lock) deleteRecord(ctx context.Context, wasHeld bool) error {
 // Fence makes the transaction commit only while the lock is held. Otherwise it fails with [ErrLockLost] and writes nothing. The
 // stores decide this at the commit, so it also holds if the process is paused after this call.
 func (tx *Tx) Fence(lock *Lock) error {
-	check, err := lock.table.encodeMutation(Check(lock.key, IfValue(lock.holder.value())))
+	isHeld := Check(lock.key, IfValue(lock.holder.value()))
+	check, err := isHeld.encode(lock.table.hashed())
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func optionalRecord(key Key, sent *pb.Record) *Record {
 func (t *Table) refuseRedisValues(records ...*Record) error {
 	for _, record := range records {
 		if record != nil && len(record.Value) == 0 && record.Size > 0 && collectionTypes[record.Kind] != "" {
-			name, _ := nameOf(record.Key)
+			name := nameOf(record.Key)
 			return newError(pb.ErrorCode_WRONG_KIND, "key %q of table %q is a Redis %s; read it with a Redis client",
 				name.Hash, t.Name(), collectionTypes[record.Kind])
 		}
@@ -84,7 +84,7 @@ func (t *Table) refusePagedStrings(records ...*Record) error {
 		if record == nil || record.Kind != pagedStringKind || len(record.Value) < 9 || record.Value[0] != 1 {
 			continue
 		}
-		if name, _ := nameOf(record.Key); name.Sort == "" {
+		if name := nameOf(record.Key); name.Sort == "" {
 			return newError(pb.ErrorCode_WRONG_KIND, "key %q of table %q is a Redis string that is stored in pages, which this read "+
 				"cannot assemble; get it through a gateway, Redis or HTTP, or rewrite it with SET", name.Hash, t.Name())
 		}

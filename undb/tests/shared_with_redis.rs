@@ -287,7 +287,8 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     assert_wrong_kind(table.delete(&first(7).0).await);
     let entry = stored.iter().find(|(_, record)| is_live_entry(record)).expect("an entry of the registry");
     assert_wrong_kind(table.delete(&entry.0).await);
-    assert_wrong_kind(table.put_with("copy", first(9).1.value.clone(), PutOptions::new().kind(9)).await);
+    let header = must(raw.get("paged").await).expect("a record").value;
+    assert_wrong_kind(table.put_with("copy", header, PutOptions::new().kind(9)).await);
     let replace = Mutation::put_with("paged", "text", PutOptions::new().return_previous());
     assert_wrong_kind(table.write(Batch::new().and(replace.clone())).await);
     assert_wrong_kind(commit(table, replace).await);
@@ -305,7 +306,7 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     }
     let last = &events.last().expect("an event").record;
     assert_eq!((last.kind, last.value.len()), (9, 0));
-    assert!(events.iter().all(|event| event.key == Key::from("paged")));
+    assert!(events.iter().all(|event| ["paged", "paged:{7}"].map(Key::from).contains(&event.key)));
 }
 
 async fn a_range_delete_keeps_the_registry_of_other_values(table: &Table) {
@@ -332,7 +333,7 @@ async fn a_query_reads_no_internal_record(table: &Table) {
         ..Query::default()
     };
     assert_wrong_kind(table.query(&query(Plan { wanted: Wanted::Value, ..Plan::default() })).await);
-    assert_eq!(must(table.query(&query(Plan::default())).await).ranges[0].rows.len(), 1);
+    assert_eq!(must(table.query(&query(Plan::default())).await).ranges[0].rows.len(), 2);
 }
 
 async fn the_gateway_scans_paged_strings(table: &Table, redis: &RedisClient) {

@@ -269,7 +269,8 @@ fn an_import_replaces_whole_values(dev: &Dev, dir: &Path) {
         forward.lines().filter(|line| line.contains(&format!("\"key\":\"{key}\""))).collect()
     };
     // Only the last part has a line that is not rejected.
-    for (part, code) in [(&of_key("v:0")[..1], 6), (&of_key("v:2")[..3], 10)] {
+    let with_string = [&of_key("v:2")[..3], &of_key("v:string")].concat();
+    for (part, code) in [(&of_key("v:0")[..1], 6), (&with_string, 10)] {
         let ran = import(&part.join("\n"));
         assert!(ran.code == code && ran.says("Redis"), "{ran}");
     }

@@ -107,9 +107,8 @@ spec:
                 type: string
               literalKeys:
                 description: |-
-                  Stores every key under its own name, so that all clients address the same records. Otherwise Redis and HTTP
-                  store a key with a `{hash tag}` under that tag. Immutable. Default: false for a new table; an existing table keeps
-                  its naming.
+                  Has no effect, except that it stores keys with a `{hash tag}` under their names in a table that is created
+                  before an upgrade from version 0.1.2 is finalized. Immutable.
                 type: boolean
                 x-kubernetes-validations:
                 - message: >-
@@ -122,7 +121,9 @@ spec:
                 description: How keys are distributed across shards. Immutable.
                 properties:
                   shards:
-                    description: "For `hash`, the number of equal shards, 1 to 1024. Default: 8."
+                    description: |-
+                      For `hash`, the initial number of equal shards, 1 to 1024. Default: 1 for a new table, or 8 if it cannot split. An
+                      existing table keeps its number.
                     format: int64
                     maximum: 1024
                     minimum: 1
@@ -151,7 +152,7 @@ spec:
                 - message: >-
                     the partitioning of a Table cannot be changed; create another Table and import
                     into it
-                  rule: "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (has(self.shards) ? self.shards : 8) == (has(oldSelf.shards) ? oldSelf.shards : 8)"
+                  rule: "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (!has(self.shards) || !has(oldSelf.shards) || self.shards == oldSelf.shards)"
                 - fieldPath: .splitKeys
                   message: "splitKeys applies only to range partitioning; set shards, or type: range"
                   rule: self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0

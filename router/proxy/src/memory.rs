@@ -33,8 +33,6 @@ pub struct Memory {
     pub gets: AtomicUsize,
     /// Most keys of one call.
     pub keys_max: AtomicUsize,
-    /// A split has parted all keys: each is read by itself.
-    pub is_split: AtomicBool,
     /// The table has reached its quota of bytes.
     pub is_full: AtomicBool,
     /// Writes of this key never end, as when its store pauses.
@@ -305,7 +303,7 @@ impl Keyspace for Memory {
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
         Box::pin(async move {
-            if !self.is_split.load(Ordering::Relaxed) && !spans_shards(keys.iter().map(|key| &key.hash)) {
+            if !spans_shards(keys.iter().map(|key| &key.hash)) {
                 return Ok((self.get(keys, true).await?, true));
             }
             let mut found = Vec::new();

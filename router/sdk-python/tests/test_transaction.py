@@ -24,9 +24,7 @@ class Gateway:
         self.is_ordered = True
         unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
         handlers = {
-            "Describe": unary(
-                lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered).SerializeToString()
-            ),
+            "Describe": unary(lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered).SerializeToString()),
             "MultiGet": unary(self.multi_get, pb.MultiGetRequest.FromString, pb.MultiGetResponse.SerializeToString),
             "Scan": stream(self.scan, pb.ScanRequest.FromString, pb.ScanResponse.SerializeToString),
             "Commit": unary(self.commit, pb.CommitRequest.FromString, pb.CommitResponse.SerializeToString),

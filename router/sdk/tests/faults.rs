@@ -327,8 +327,7 @@ async fn a_split_is_learnt_from_the_store_without_the_router() {
     assert_eq!(cluster.world.lock().resolves, before);
 
     let batch = Batch::new().and(Mutation::put("a", "1")).and(Mutation::put("z", "1"));
-    let error = table.write(batch).await.expect_err("two shards");
-    assert_eq!(error.code(), ErrorCode::InvalidArgument);
+    assert!(table.write(batch).await.expect("a transaction").is_applied());
 }
 
 #[tokio::test]
@@ -695,7 +694,7 @@ async fn the_calls_of_one_command_share_their_time_to_wait_for_a_quota() {
 
 #[tokio::test]
 async fn a_batch_with_a_given_id_keeps_its_answer_after_a_split_has_separated_its_keys() {
-    for (is_applied, answer, records) in [(true, Ok(true), 2), (false, Err(ErrorCode::InvalidArgument), 0)] {
+    for is_applied in [true, false] {
         let cluster = one_shard().await;
         let table = cluster.client().await.table("default").await.expect("exists");
         table.get("a").await.expect("the leader is known");
@@ -704,9 +703,10 @@ async fn a_batch_with_a_given_id_keeps_its_answer_after_a_split_has_separated_it
         for _ in 0..2 {
             let batch = Batch::new().and(Mutation::put("a", "1")).and(Mutation::put("z", "1"));
             let written = table.write_once(batch, id, None).await.map_err(|failed| failed.error.code());
-            assert_eq!(written.map(|outcome| matches!(outcome, WriteOutcome::Applied(_))), answer);
+            assert_eq!(written.map(|outcome| matches!(outcome, WriteOutcome::Applied(_))), Ok(true));
         }
         let world = cluster.world.lock();
-        assert_eq!((world.records.len(), world.applies), (records, 1), "the write, or a check");
+        assert_eq!(world.records.len(), 2);
+        assert!(!is_applied || world.applies == 1, "an applied batch must not become a transaction");
     }
 }

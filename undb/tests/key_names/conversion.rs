@@ -13,15 +13,19 @@ use undb_sdk::{ChangeKind, ChangesFrom, ErrorCode, Key, ScanOptions, Span, Table
 const SHOP: &str = "create table shop --split-keys m --replicas 1 --changes 1h";
 const POLICY: &str = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: shop}, spec: {tables: [shop]}}\n---\n\
     {apiVersion: undb.io/v1alpha1, kind: AccessPolicy, metadata: {name: by-tag}, \
-    spec: {tenant: shop, subjects: [{user: ann}], rules: [{tables: [shop], prefixes: [ann/], role: read}]}}";
+    spec: {tenant: shop, subjects: [{user: ann}], rules: [{tables: [shop], prefixes: [ann/], role: write}]}}";
 
 fn start(dir: &Path, is_held: bool, old: Option<Dev>) -> Dev {
+    start_with(dir, is_held, old, &[])
+}
+
+fn start_with(dir: &Path, is_held: bool, old: Option<Dev>, flags: &[&str]) -> Dev {
     let addresses = old.map(|old| [&old.api, &old.resp, &old.http].map(String::clone));
     let mut program = command();
     program.env("UNDB_HOLD_LEVEL", u8::from(is_held).to_string());
     let addresses =
         addresses.as_ref().map_or(["127.0.0.1:0"; 3], |addresses| addresses.each_ref().map(String::as_str));
-    Dev::start_from(program, dir, addresses, &["--stores", "1"])
+    Dev::start_from(program, dir, addresses, &[&["--stores", "1"], flags].concat())
 }
 
 /// Runs a command without blocking the other futures of the test. Returns its exit code and all its output.
@@ -140,10 +144,9 @@ async fn a_table_is_converted_under_load_once_its_names_have_one_value() {
     let (data, path) = (dir.path().join("data"), |name: &str| dir.path().join(name).display().to_string());
     let dev = start(&data, true, None);
     good(&dev, SHOP).await;
-    assert_eq!(dev.run_fed(&["apply", "-f", "-"], POLICY.as_bytes()).code, 0);
     let (shop, redis) = open(&dev, "shop").await;
     let expected = fill(&redis, 20).await;
-    must(redis.run("MSET equal:{1} same two:{1} redis other:{user:1} kept notes:{ann/1} private").await);
+    must(redis.run("MSET equal:{1} same two:{1} redis other:{user:1} kept").await);
     must(redis.grow("list", "two:{list}", 300, 150).await);
     let dropped_list = must(redis.value("two:{list}").await);
     for (name, value) in [("equal:{1}", "same"), ("two:{1}", "sdk"), ("two:{list}", "sdk")] {
@@ -155,11 +158,11 @@ async fn a_table_is_converted_under_load_once_its_names_have_one_value() {
     assert_eq!(http_names(&dev, "user:").await, Vec::from_iter(expected.keys().cloned()));
     assert_eq!(must(shop.delete_prefix("user:1").await), 0);
     assert_eq!(must(redis.query::<String>("GET two:{1}").await), "redis");
-    good(&dev, &format!("backup {} --table shop", path("backup"))).await;
+    good(&dev, &format!("backup create {} --table shop", path("backup"))).await;
 
     let dev = start(&data, false, Some(dev));
     let status = await_words(&dev, "status", |said| said.contains("two different values")).await;
-    for words in ["2 names", "`two:{1}`", "`two:{list}`", "undb resolve-key", "policy by-tag"] {
+    for words in ["2 names", "`two:{1}`", "`two:{list}`", "undb resolve-key"] {
         assert!(status.contains(words), "{status}");
     }
     let (shop, redis) = open(&dev, "shop").await;
@@ -213,9 +216,11 @@ async fn a_move_is_no_deletion_in_the_stream(shop: &Table, changes: &mut undb_sd
             last.insert(event.key, event.kind);
         }
     }
-    last.retain(|key, _| named(key.clone()).hash.starts_with(b"user:"));
+    assert!(last.keys().all(|key| named(key.clone()) == *key), "{last:?}");
+    // This raw client also sees the parts of Redis values.
+    last.retain(|key, _| key.hash.starts_with(b"user:") && key.sort.is_empty());
     assert!(last.contains_key(&"user:{7}:name".into()), "{last:?}");
-    assert!(last.iter().all(|(key, kind)| *kind == ChangeKind::Put && key.sort.is_empty()), "{last:?}");
+    assert!(last.values().all(|kind| *kind == ChangeKind::Put), "{last:?}");
 }
 
 async fn an_old_backup_is_converted(dev: &Dev, dir: &Path, expected: &BTreeMap<String, RedisValue>) {
@@ -233,6 +238,49 @@ async fn an_old_backup_is_converted(dev: &Dev, dir: &Path, expected: &BTreeMap<S
         .await;
     assert_eq!(must(redis.query::<u64>("LLEN two:{list}").await), 300);
     assert!(names(&copy).await.contains(&"other:{user:1}".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_that_grants_a_tag_is_reported_and_then_compares_names() {
+    const TOKEN: &str = "the-token-of-all-applications";
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).expect("writable");
+        dir.path().join(name).display().to_string()
+    };
+    let (clients, admin) = (file("clients", TOKEN), file("admin", "the-token-of-the-administrators"));
+    let (data, flags) = (dir.path().join("data"), ["--token-file", &clients, "--admin-token-file", &admin]);
+    let as_admin = |line: &str| format!("{line} --token-file {admin}");
+    let log_in = async |dev: &Dev, token: &str| {
+        let address = format!(":{token}@{}", dev.resp);
+        eventually("a login", async || {
+            RedisClient::connect(&address, "shop").await.map_err(|error| error.to_string())
+        })
+        .await
+    };
+
+    let dev = start_with(&data, true, None, &flags);
+    for line in
+        [SHOP, &format!("apply -f {}", file("policy.yaml", POLICY)), "access add-user ann --tenant shop"]
+    {
+        good(&dev, &as_admin(line)).await;
+    }
+    let ann = dev.good(&["access", "token", "ann", "--token-file", &admin]).trim().to_owned();
+    must(log_in(&dev, TOKEN).await.run("MSET bob/notes/{ann/1} private ann/{cart} apples").await);
+
+    // The survey of a new table can have ended before those writes, and a new proxy repeats it.
+    let dev = start_with(&data, true, Some(dev), &flags);
+    await_words(&dev, &as_admin("status"), |said| said.contains("policy by-tag")).await;
+
+    let dev = start_with(&data, false, Some(dev), &flags);
+    let redis = log_in(&dev, &ann).await;
+    eventually("her own key", async || redis.run("GET ann/{cart}").await.map_err(|error| error.to_string()))
+        .await;
+    assert_eq!(must(redis.query::<String>("GET ann/{cart}").await), "apples");
+    for line in ["GET bob/notes/{ann/1}", "SET bob/orders/{ann/} 1"] {
+        let refused = redis.run(line).await.expect_err("the name is outside her prefix").to_string();
+        assert!(refused.to_uppercase().contains("NOPERM"), "{line}: {refused}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

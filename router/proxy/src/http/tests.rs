@@ -430,6 +430,8 @@ async fn the_openapi_file_says_what_is_served() {
             // A scan of a snapshot knows these two only to refuse them.
             served
                 .retain(|name| !(path.starts_with("/v1/snapshots") && ["stale_ms", "check"].contains(name)));
+            // Programs of the previous release still send this one.
+            served.retain(|name| *name != "tagged");
             assert_eq!((refused.status, served), (400, named), "{method} {path}: {message}");
         }
     }

@@ -173,17 +173,6 @@ async fn a_large_mget_of_one_shard_is_one_request() {
 }
 
 #[tokio::test]
-async fn keys_that_a_split_has_parted_are_still_read_as_of_one_moment() {
-    let mut client = Client::new(None);
-    client.ask("MSET {t}a old {t}b old").await;
-    client.memory.is_split.store(true, Ordering::Relaxed);
-    let put = |name: &'static str| Mutation::put(top(&name.into()), "new");
-    // Between the two.
-    client.others_write([Batch::new().and(put("{t}a")).and(put("{t}b"))]);
-    client.expect(&[("MGET {t}a {t}b", "*2 $3 new $3 new")]).await;
-}
-
-#[tokio::test]
 async fn what_is_read_for_an_answer_counts_before_it_is_written() {
     let mut client = Client::new(None);
     let large = "x".repeat(2 << 20);

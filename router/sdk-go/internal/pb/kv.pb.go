@@ -21,6 +21,56 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// How a request may use the keys that earlier releases stored under a hash tag (docs/internals/conversions.md).
+type KeyAccess int32
+
+const (
+	KeyAccess_KEY_ACCESS_ORDINARY  KeyAccess = 0 // A shard refuses such keys once its table stores keys under their names.
+	KeyAccess_KEY_ACCESS_CONVERTER KeyAccess = 1 // The request waits until no ordinary request can change such keys in the shard.
+	KeyAccess_KEY_ACCESS_STORED    KeyAccess = 2 // The request is always served. This is for tools that copy records.
+)
+
+// Enum value maps for KeyAccess.
+var (
+	KeyAccess_name = map[int32]string{
+		0: "KEY_ACCESS_ORDINARY",
+		1: "KEY_ACCESS_CONVERTER",
+		2: "KEY_ACCESS_STORED",
+	}
+	KeyAccess_value = map[string]int32{
+		"KEY_ACCESS_ORDINARY":  0,
+		"KEY_ACCESS_CONVERTER": 1,
+		"KEY_ACCESS_STORED":    2,
+	}
+)
+
+func (x KeyAccess) Enum() *KeyAccess {
+	p := new(KeyAccess)
+	*p = x
+	return p
+}
+
+func (x KeyAccess) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KeyAccess) Descriptor() protoreflect.EnumDescriptor {
+	return file_undb_v1_kv_proto_enumTypes[0].Descriptor()
+}
+
+func (KeyAccess) Type() protoreflect.EnumType {
+	return &file_undb_v1_kv_proto_enumTypes[0]
+}
+
+func (x KeyAccess) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KeyAccess.Descriptor instead.
+func (KeyAccess) EnumDescriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{0}
+}
+
 type Consistency int32
 
 const (
@@ -62,11 +112,11 @@ func (x Consistency) String() string {
 }
 
 func (Consistency) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[0].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[1].Descriptor()
 }
 
 func (Consistency) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[0]
+	return &file_undb_v1_kv_proto_enumTypes[1]
 }
 
 func (x Consistency) Number() protoreflect.EnumNumber {
@@ -75,7 +125,7 @@ func (x Consistency) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Consistency.Descriptor instead.
 func (Consistency) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{1}
 }
 
 // Which sites of a linked table answer a read. Any site answers one with the consistency ANY.
@@ -112,11 +162,11 @@ func (x SiteRule) String() string {
 }
 
 func (SiteRule) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[1].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[2].Descriptor()
 }
 
 func (SiteRule) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[1]
+	return &file_undb_v1_kv_proto_enumTypes[2]
 }
 
 func (x SiteRule) Number() protoreflect.EnumNumber {
@@ -125,7 +175,7 @@ func (x SiteRule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SiteRule.Descriptor instead.
 func (SiteRule) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{1}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{2}
 }
 
 type TurnResponse_State int32
@@ -161,11 +211,11 @@ func (x TurnResponse_State) String() string {
 }
 
 func (TurnResponse_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[2].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[3].Descriptor()
 }
 
 func (TurnResponse_State) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[2]
+	return &file_undb_v1_kv_proto_enumTypes[3]
 }
 
 func (x TurnResponse_State) Number() protoreflect.EnumNumber {
@@ -210,11 +260,11 @@ func (x SiteRecord_Presence) String() string {
 }
 
 func (SiteRecord_Presence) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[3].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[4].Descriptor()
 }
 
 func (SiteRecord_Presence) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[3]
+	return &file_undb_v1_kv_proto_enumTypes[4]
 }
 
 func (x SiteRecord_Presence) Number() protoreflect.EnumNumber {
@@ -260,11 +310,11 @@ func (x ValidateRequest_Marks) String() string {
 }
 
 func (ValidateRequest_Marks) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[4].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[5].Descriptor()
 }
 
 func (ValidateRequest_Marks) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[4]
+	return &file_undb_v1_kv_proto_enumTypes[5]
 }
 
 func (x ValidateRequest_Marks) Number() protoreflect.EnumNumber {
@@ -309,11 +359,11 @@ func (x ValidateResponse_Verdict) String() string {
 }
 
 func (ValidateResponse_Verdict) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[5].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[6].Descriptor()
 }
 
 func (ValidateResponse_Verdict) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[5]
+	return &file_undb_v1_kv_proto_enumTypes[6]
 }
 
 func (x ValidateResponse_Verdict) Number() protoreflect.EnumNumber {
@@ -366,11 +416,11 @@ func (x CommitResponse_Outcome) String() string {
 }
 
 func (CommitResponse_Outcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[6].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[7].Descriptor()
 }
 
 func (CommitResponse_Outcome) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[6]
+	return &file_undb_v1_kv_proto_enumTypes[7]
 }
 
 func (x CommitResponse_Outcome) Number() protoreflect.EnumNumber {
@@ -419,11 +469,11 @@ func (x StepRequest_Payment) String() string {
 }
 
 func (StepRequest_Payment) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[7].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[8].Descriptor()
 }
 
 func (StepRequest_Payment) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[7]
+	return &file_undb_v1_kv_proto_enumTypes[8]
 }
 
 func (x StepRequest_Payment) Number() protoreflect.EnumNumber {
@@ -480,11 +530,11 @@ func (x SnapshotStep_Kind) String() string {
 }
 
 func (SnapshotStep_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[8].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[9].Descriptor()
 }
 
 func (SnapshotStep_Kind) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[8]
+	return &file_undb_v1_kv_proto_enumTypes[9]
 }
 
 func (x SnapshotStep_Kind) Number() protoreflect.EnumNumber {
@@ -684,7 +734,8 @@ type Header struct {
 	OmitsVersions bool `protobuf:"varint,134,opt,name=omits_versions,json=omitsVersions,proto3" json:"omits_versions,omitempty"`
 	// False for an application, from which stores hide and protect the internal records of Redis values. True for a proxy or a tool
 	// that handles those records itself. Unset means true.
-	RawRecords    *bool `protobuf:"varint,140,opt,name=raw_records,json=rawRecords,proto3,oneof" json:"raw_records,omitempty"`
+	RawRecords    *bool     `protobuf:"varint,140,opt,name=raw_records,json=rawRecords,proto3,oneof" json:"raw_records,omitempty"`
+	KeyAccess     KeyAccess `protobuf:"varint,141,opt,name=key_access,json=keyAccess,proto3,enum=undb.v1.KeyAccess" json:"key_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -836,6 +887,13 @@ func (x *Header) GetRawRecords() bool {
 		return *x.RawRecords
 	}
 	return false
+}
+
+func (x *Header) GetKeyAccess() KeyAccess {
+	if x != nil {
+		return x.KeyAccess
+	}
+	return KeyAccess_KEY_ACCESS_ORDINARY
 }
 
 type KvRequest struct {
@@ -4344,6 +4402,7 @@ type TransactionPart struct {
 	Indexes       []uint32    `protobuf:"varint,4,rep,packed,name=indexes,proto3" json:"indexes,omitempty"` // The index of each mutation in the whole transaction, which is the same in every retry.
 	Ticket        []byte      `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`           // A user's SignedTicket. The first part of each table has it.
 	Turn          uint64      `protobuf:"fixed64,6,opt,name=turn,proto3" json:"turn,omitempty"`             // The turn that the client holds in this shard, or 0. The part ends it.
+	KeyAccess     KeyAccess   `protobuf:"varint,7,opt,name=key_access,json=keyAccess,proto3,enum=undb.v1.KeyAccess" json:"key_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4418,6 +4477,13 @@ func (x *TransactionPart) GetTurn() uint64 {
 		return x.Turn
 	}
 	return 0
+}
+
+func (x *TransactionPart) GetKeyAccess() KeyAccess {
+	if x != nil {
+		return x.KeyAccess
+	}
+	return KeyAccess_KEY_ACCESS_ORDINARY
 }
 
 // Where a client believes a shard to be.
@@ -5740,7 +5806,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tRequestId\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\x04R\x06client\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12(\n" +
-	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\xcc\x04\n" +
+	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\x80\x05\n" +
 	"\x06Header\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
@@ -5763,7 +5829,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tends_turn\x18\x85\x01 \x01(\bR\bendsTurn\x12&\n" +
 	"\x0eomits_versions\x18\x86\x01 \x01(\bR\romitsVersions\x12%\n" +
 	"\vraw_records\x18\x8c\x01 \x01(\bH\x01R\n" +
-	"rawRecords\x88\x01\x01B\v\n" +
+	"rawRecords\x88\x01\x01\x122\n" +
+	"\n" +
+	"key_access\x18\x8d\x01 \x01(\x0e2\x12.undb.v1.KeyAccessR\tkeyAccessB\v\n" +
 	"\t_after_msB\x0e\n" +
 	"\f_raw_records\"\xc2\x05\n" +
 	"\tKvRequest\x12\x0e\n" +
@@ -6071,14 +6139,16 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rCommitRequest\x12.\n" +
 	"\x05parts\x18\x01 \x03(\v2\x18.undb.v1.TransactionPartR\x05parts\x12#\n" +
 	"\rwants_results\x18\x02 \x01(\bR\fwantsResults\x12\x19\n" +
-	"\bbegan_ms\x18\x03 \x01(\x04R\abeganMs\"\xdd\x01\n" +
+	"\bbegan_ms\x18\x03 \x01(\x04R\abeganMs\"\x90\x02\n" +
 	"\x0fTransactionPart\x12+\n" +
 	"\x05shard\x18\x01 \x01(\v2\x15.undb.v1.ShardAddressR\x05shard\x12&\n" +
 	"\x06checks\x18\x02 \x03(\v2\x0e.undb.v1.CheckR\x06checks\x12/\n" +
 	"\tmutations\x18\x03 \x03(\v2\x11.undb.v1.MutationR\tmutations\x12\x18\n" +
 	"\aindexes\x18\x04 \x03(\rR\aindexes\x12\x16\n" +
 	"\x06ticket\x18\x05 \x01(\fR\x06ticket\x12\x12\n" +
-	"\x04turn\x18\x06 \x01(\x06R\x04turn\"\x87\x01\n" +
+	"\x04turn\x18\x06 \x01(\x06R\x04turn\x121\n" +
+	"\n" +
+	"key_access\x18\a \x01(\x0e2\x12.undb.v1.KeyAccessR\tkeyAccess\"\x87\x01\n" +
 	"\fShardAddress\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x19\n" +
 	"\bshard_id\x18\x02 \x01(\x04R\ashardId\x12$\n" +
@@ -6199,7 +6269,11 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rCommittedPart\x12\x1f\n" +
 	"\x02id\x18\x01 \x01(\v2\x0f.undb.v1.PartIdR\x02id\x12\x18\n" +
 	"\areceipt\x18\x02 \x01(\x04R\areceipt\x12\x14\n" +
-	"\x05stamp\x18\x03 \x01(\x04R\x05stamp*S\n" +
+	"\x05stamp\x18\x03 \x01(\x04R\x05stamp*U\n" +
+	"\tKeyAccess\x12\x17\n" +
+	"\x13KEY_ACCESS_ORDINARY\x10\x00\x12\x18\n" +
+	"\x14KEY_ACCESS_CONVERTER\x10\x01\x12\x15\n" +
+	"\x11KEY_ACCESS_STORED\x10\x02*S\n" +
 	"\vConsistency\x12\x10\n" +
 	"\fLINEARIZABLE\x10\x00\x12\x11\n" +
 	"\rBOUNDED_STALE\x10\x01\x12\a\n" +
@@ -6228,206 +6302,209 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 	return file_undb_v1_kv_proto_rawDescData
 }
 
-var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
 var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_undb_v1_kv_proto_goTypes = []any{
-	(Consistency)(0),                   // 0: undb.v1.Consistency
-	(SiteRule)(0),                      // 1: undb.v1.SiteRule
-	(TurnResponse_State)(0),            // 2: undb.v1.TurnResponse.State
-	(SiteRecord_Presence)(0),           // 3: undb.v1.SiteRecord.Presence
-	(ValidateRequest_Marks)(0),         // 4: undb.v1.ValidateRequest.Marks
-	(ValidateResponse_Verdict)(0),      // 5: undb.v1.ValidateResponse.Verdict
-	(CommitResponse_Outcome)(0),        // 6: undb.v1.CommitResponse.Outcome
-	(StepRequest_Payment)(0),           // 7: undb.v1.StepRequest.Payment
-	(SnapshotStep_Kind)(0),             // 8: undb.v1.SnapshotStep.Kind
-	(*KvRequests)(nil),                 // 9: undb.v1.KvRequests
-	(*KvResponses)(nil),                // 10: undb.v1.KvResponses
-	(*RequestId)(nil),                  // 11: undb.v1.RequestId
-	(*Header)(nil),                     // 12: undb.v1.Header
-	(*KvRequest)(nil),                  // 13: undb.v1.KvRequest
-	(*KvResponse)(nil),                 // 14: undb.v1.KvResponse
-	(*TableClock)(nil),                 // 15: undb.v1.TableClock
-	(*GetRequest)(nil),                 // 16: undb.v1.GetRequest
-	(*BatchedGet)(nil),                 // 17: undb.v1.BatchedGet
-	(*GetResponse)(nil),                // 18: undb.v1.GetResponse
-	(*MaybeRecord)(nil),                // 19: undb.v1.MaybeRecord
-	(*Record)(nil),                     // 20: undb.v1.Record
-	(*ScanRequest)(nil),                // 21: undb.v1.ScanRequest
-	(*KeyPrefixes)(nil),                // 22: undb.v1.KeyPrefixes
-	(*ScanResponse)(nil),               // 23: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil),        // 24: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),               // 25: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),          // 26: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),         // 27: undb.v1.SiteWritesResponse
-	(*TurnRequest)(nil),                // 28: undb.v1.TurnRequest
-	(*TurnResponse)(nil),               // 29: undb.v1.TurnResponse
-	(*QueryRequest)(nil),               // 30: undb.v1.QueryRequest
-	(*QueryPart)(nil),                  // 31: undb.v1.QueryPart
-	(*QueryRange)(nil),                 // 32: undb.v1.QueryRange
-	(*QueryResponse)(nil),              // 33: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),            // 34: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),                  // 35: undb.v1.QueryRows
-	(*WriteRequest)(nil),               // 36: undb.v1.WriteRequest
-	(*Mutation)(nil),                   // 37: undb.v1.Mutation
-	(*Replicate)(nil),                  // 38: undb.v1.Replicate
-	(*SiteRecord)(nil),                 // 39: undb.v1.SiteRecord
-	(*Condition)(nil),                  // 40: undb.v1.Condition
-	(*Put)(nil),                        // 41: undb.v1.Put
-	(*Delete)(nil),                     // 42: undb.v1.Delete
-	(*Increment)(nil),                  // 43: undb.v1.Increment
-	(*SetExpiry)(nil),                  // 44: undb.v1.SetExpiry
-	(*DeleteRange)(nil),                // 45: undb.v1.DeleteRange
-	(*WriteResponse)(nil),              // 46: undb.v1.WriteResponse
-	(*MutationResult)(nil),             // 47: undb.v1.MutationResult
-	(*Check)(nil),                      // 48: undb.v1.Check
-	(*ValidateRequest)(nil),            // 49: undb.v1.ValidateRequest
-	(*ValidateResponse)(nil),           // 50: undb.v1.ValidateResponse
-	(*CommitRequest)(nil),              // 51: undb.v1.CommitRequest
-	(*TransactionPart)(nil),            // 52: undb.v1.TransactionPart
-	(*ShardAddress)(nil),               // 53: undb.v1.ShardAddress
-	(*CommitResponse)(nil),             // 54: undb.v1.CommitResponse
-	(*StepRequest)(nil),                // 55: undb.v1.StepRequest
-	(*StepResponse)(nil),               // 56: undb.v1.StepResponse
-	(*SnapshotRequest)(nil),            // 57: undb.v1.SnapshotRequest
-	(*RecentChangesRequest)(nil),       // 58: undb.v1.RecentChangesRequest
-	(*RecentChanges)(nil),              // 59: undb.v1.RecentChanges
-	(*OpenSnapshot)(nil),               // 60: undb.v1.OpenSnapshot
-	(*SnapshotShard)(nil),              // 61: undb.v1.SnapshotShard
-	(*SnapshotId)(nil),                 // 62: undb.v1.SnapshotId
-	(*SnapshotResponse)(nil),           // 63: undb.v1.SnapshotResponse
-	(*StoreLocation)(nil),              // 64: undb.v1.StoreLocation
-	(*SnapshotStep)(nil),               // 65: undb.v1.SnapshotStep
-	(*ShardRefusal)(nil),               // 66: undb.v1.ShardRefusal
-	(*PartId)(nil),                     // 67: undb.v1.PartId
-	(*HeldLock)(nil),                   // 68: undb.v1.HeldLock
-	(*CommittedPart)(nil),              // 69: undb.v1.CommittedPart
-	(*RecentChangesRequest_Shard)(nil), // 70: undb.v1.RecentChangesRequest.Shard
-	(*Epoch)(nil),                      // 71: undb.v1.Epoch
-	(*Error)(nil),                      // 72: undb.v1.Error
-	(*KeyRange)(nil),                   // 73: undb.v1.KeyRange
-	(*LinkRole)(nil),                   // 74: undb.v1.LinkRole
-	(*Empty)(nil),                      // 75: undb.v1.Empty
+	(KeyAccess)(0),                     // 0: undb.v1.KeyAccess
+	(Consistency)(0),                   // 1: undb.v1.Consistency
+	(SiteRule)(0),                      // 2: undb.v1.SiteRule
+	(TurnResponse_State)(0),            // 3: undb.v1.TurnResponse.State
+	(SiteRecord_Presence)(0),           // 4: undb.v1.SiteRecord.Presence
+	(ValidateRequest_Marks)(0),         // 5: undb.v1.ValidateRequest.Marks
+	(ValidateResponse_Verdict)(0),      // 6: undb.v1.ValidateResponse.Verdict
+	(CommitResponse_Outcome)(0),        // 7: undb.v1.CommitResponse.Outcome
+	(StepRequest_Payment)(0),           // 8: undb.v1.StepRequest.Payment
+	(SnapshotStep_Kind)(0),             // 9: undb.v1.SnapshotStep.Kind
+	(*KvRequests)(nil),                 // 10: undb.v1.KvRequests
+	(*KvResponses)(nil),                // 11: undb.v1.KvResponses
+	(*RequestId)(nil),                  // 12: undb.v1.RequestId
+	(*Header)(nil),                     // 13: undb.v1.Header
+	(*KvRequest)(nil),                  // 14: undb.v1.KvRequest
+	(*KvResponse)(nil),                 // 15: undb.v1.KvResponse
+	(*TableClock)(nil),                 // 16: undb.v1.TableClock
+	(*GetRequest)(nil),                 // 17: undb.v1.GetRequest
+	(*BatchedGet)(nil),                 // 18: undb.v1.BatchedGet
+	(*GetResponse)(nil),                // 19: undb.v1.GetResponse
+	(*MaybeRecord)(nil),                // 20: undb.v1.MaybeRecord
+	(*Record)(nil),                     // 21: undb.v1.Record
+	(*ScanRequest)(nil),                // 22: undb.v1.ScanRequest
+	(*KeyPrefixes)(nil),                // 23: undb.v1.KeyPrefixes
+	(*ScanResponse)(nil),               // 24: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil),        // 25: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),               // 26: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),          // 27: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),         // 28: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),                // 29: undb.v1.TurnRequest
+	(*TurnResponse)(nil),               // 30: undb.v1.TurnResponse
+	(*QueryRequest)(nil),               // 31: undb.v1.QueryRequest
+	(*QueryPart)(nil),                  // 32: undb.v1.QueryPart
+	(*QueryRange)(nil),                 // 33: undb.v1.QueryRange
+	(*QueryResponse)(nil),              // 34: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),            // 35: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),                  // 36: undb.v1.QueryRows
+	(*WriteRequest)(nil),               // 37: undb.v1.WriteRequest
+	(*Mutation)(nil),                   // 38: undb.v1.Mutation
+	(*Replicate)(nil),                  // 39: undb.v1.Replicate
+	(*SiteRecord)(nil),                 // 40: undb.v1.SiteRecord
+	(*Condition)(nil),                  // 41: undb.v1.Condition
+	(*Put)(nil),                        // 42: undb.v1.Put
+	(*Delete)(nil),                     // 43: undb.v1.Delete
+	(*Increment)(nil),                  // 44: undb.v1.Increment
+	(*SetExpiry)(nil),                  // 45: undb.v1.SetExpiry
+	(*DeleteRange)(nil),                // 46: undb.v1.DeleteRange
+	(*WriteResponse)(nil),              // 47: undb.v1.WriteResponse
+	(*MutationResult)(nil),             // 48: undb.v1.MutationResult
+	(*Check)(nil),                      // 49: undb.v1.Check
+	(*ValidateRequest)(nil),            // 50: undb.v1.ValidateRequest
+	(*ValidateResponse)(nil),           // 51: undb.v1.ValidateResponse
+	(*CommitRequest)(nil),              // 52: undb.v1.CommitRequest
+	(*TransactionPart)(nil),            // 53: undb.v1.TransactionPart
+	(*ShardAddress)(nil),               // 54: undb.v1.ShardAddress
+	(*CommitResponse)(nil),             // 55: undb.v1.CommitResponse
+	(*StepRequest)(nil),                // 56: undb.v1.StepRequest
+	(*StepResponse)(nil),               // 57: undb.v1.StepResponse
+	(*SnapshotRequest)(nil),            // 58: undb.v1.SnapshotRequest
+	(*RecentChangesRequest)(nil),       // 59: undb.v1.RecentChangesRequest
+	(*RecentChanges)(nil),              // 60: undb.v1.RecentChanges
+	(*OpenSnapshot)(nil),               // 61: undb.v1.OpenSnapshot
+	(*SnapshotShard)(nil),              // 62: undb.v1.SnapshotShard
+	(*SnapshotId)(nil),                 // 63: undb.v1.SnapshotId
+	(*SnapshotResponse)(nil),           // 64: undb.v1.SnapshotResponse
+	(*StoreLocation)(nil),              // 65: undb.v1.StoreLocation
+	(*SnapshotStep)(nil),               // 66: undb.v1.SnapshotStep
+	(*ShardRefusal)(nil),               // 67: undb.v1.ShardRefusal
+	(*PartId)(nil),                     // 68: undb.v1.PartId
+	(*HeldLock)(nil),                   // 69: undb.v1.HeldLock
+	(*CommittedPart)(nil),              // 70: undb.v1.CommittedPart
+	(*RecentChangesRequest_Shard)(nil), // 71: undb.v1.RecentChangesRequest.Shard
+	(*Epoch)(nil),                      // 72: undb.v1.Epoch
+	(*Error)(nil),                      // 73: undb.v1.Error
+	(*KeyRange)(nil),                   // 74: undb.v1.KeyRange
+	(*LinkRole)(nil),                   // 75: undb.v1.LinkRole
+	(*Empty)(nil),                      // 76: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
-	13,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
-	14,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	71,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
-	11,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
-	12,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
-	16,  // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
-	21,  // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	36,  // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	30,  // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	24,  // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	26,  // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	28,  // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
-	36,  // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
-	51,  // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
-	49,  // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
-	55,  // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
-	57,  // 16: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
-	72,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
-	18,  // 18: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	23,  // 19: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	46,  // 20: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	33,  // 21: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	25,  // 22: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	27,  // 23: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	29,  // 24: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
-	54,  // 25: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
-	50,  // 26: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
-	56,  // 27: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
-	63,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
-	15,  // 29: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
-	0,   // 30: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
-	1,   // 31: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
-	17,  // 32: undb.v1.GetRequest.batch:type_name -> undb.v1.BatchedGet
-	19,  // 33: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	48,  // 34: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
-	20,  // 35: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	73,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
-	0,   // 37: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
-	1,   // 38: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	22,  // 39: undb.v1.ScanRequest.check_filter:type_name -> undb.v1.KeyPrefixes
-	20,  // 40: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	48,  // 41: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
-	73,  // 42: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	74,  // 43: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	73,  // 44: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,   // 45: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	39,  // 46: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	22,  // 47: undb.v1.TurnRequest.filter:type_name -> undb.v1.KeyPrefixes
-	2,   // 48: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
-	31,  // 49: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,   // 50: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,   // 51: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	71,  // 52: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	32,  // 53: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	34,  // 54: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	72,  // 55: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	35,  // 56: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	37,  // 57: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	40,  // 58: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	41,  // 59: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	42,  // 60: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	43,  // 61: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	44,  // 62: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	45,  // 63: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	75,  // 64: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	38,  // 65: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	39,  // 66: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	3,   // 67: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	75,  // 68: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	75,  // 69: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	47,  // 70: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	20,  // 71: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	22,  // 72: undb.v1.Check.filter:type_name -> undb.v1.KeyPrefixes
-	48,  // 73: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
-	4,   // 74: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
-	5,   // 75: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
-	52,  // 76: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
-	53,  // 77: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
-	48,  // 78: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
-	37,  // 79: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
-	71,  // 80: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
-	6,   // 81: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
-	47,  // 82: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
-	72,  // 83: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
-	52,  // 84: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
-	7,   // 85: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
-	75,  // 86: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
-	60,  // 87: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
-	62,  // 88: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
-	62,  // 89: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
-	65,  // 90: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
-	58,  // 91: undb.v1.SnapshotRequest.recent_changes:type_name -> undb.v1.RecentChangesRequest
-	70,  // 92: undb.v1.RecentChangesRequest.shards:type_name -> undb.v1.RecentChangesRequest.Shard
-	61,  // 93: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
-	53,  // 94: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
-	73,  // 95: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
-	72,  // 96: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
-	62,  // 97: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
-	61,  // 98: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
-	64,  // 99: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
-	66,  // 100: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
-	68,  // 101: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
-	69,  // 102: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
-	59,  // 103: undb.v1.SnapshotResponse.recent_changes:type_name -> undb.v1.RecentChanges
-	8,   // 104: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
-	61,  // 105: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
-	69,  // 106: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
-	72,  // 107: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
-	67,  // 108: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
-	53,  // 109: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
-	67,  // 110: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
-	71,  // 111: undb.v1.RecentChangesRequest.Shard.epoch:type_name -> undb.v1.Epoch
-	9,   // 112: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	10,  // 113: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	113, // [113:114] is the sub-list for method output_type
-	112, // [112:113] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	14,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
+	15,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
+	72,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	12,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
+	0,   // 4: undb.v1.Header.key_access:type_name -> undb.v1.KeyAccess
+	13,  // 5: undb.v1.KvRequest.header:type_name -> undb.v1.Header
+	17,  // 6: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
+	22,  // 7: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
+	37,  // 8: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	31,  // 9: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	25,  // 10: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	27,  // 11: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	29,  // 12: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
+	37,  // 13: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
+	52,  // 14: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
+	50,  // 15: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
+	56,  // 16: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
+	58,  // 17: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
+	73,  // 18: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	19,  // 19: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
+	24,  // 20: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	47,  // 21: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	34,  // 22: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	26,  // 23: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	28,  // 24: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	30,  // 25: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
+	55,  // 26: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
+	51,  // 27: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
+	57,  // 28: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
+	64,  // 29: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
+	16,  // 30: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
+	1,   // 31: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
+	2,   // 32: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
+	18,  // 33: undb.v1.GetRequest.batch:type_name -> undb.v1.BatchedGet
+	20,  // 34: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
+	49,  // 35: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
+	21,  // 36: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
+	74,  // 37: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	1,   // 38: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
+	2,   // 39: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
+	23,  // 40: undb.v1.ScanRequest.check_filter:type_name -> undb.v1.KeyPrefixes
+	21,  // 41: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	49,  // 42: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
+	74,  // 43: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	75,  // 44: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	74,  // 45: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	2,   // 46: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	40,  // 47: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	23,  // 48: undb.v1.TurnRequest.filter:type_name -> undb.v1.KeyPrefixes
+	3,   // 49: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
+	32,  // 50: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	1,   // 51: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	2,   // 52: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	72,  // 53: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	33,  // 54: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	35,  // 55: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	73,  // 56: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	36,  // 57: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	38,  // 58: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	41,  // 59: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	42,  // 60: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	43,  // 61: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	44,  // 62: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	45,  // 63: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	46,  // 64: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	76,  // 65: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	39,  // 66: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	40,  // 67: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	4,   // 68: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	76,  // 69: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	76,  // 70: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	48,  // 71: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	21,  // 72: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	23,  // 73: undb.v1.Check.filter:type_name -> undb.v1.KeyPrefixes
+	49,  // 74: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
+	5,   // 75: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
+	6,   // 76: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
+	53,  // 77: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
+	54,  // 78: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
+	49,  // 79: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
+	38,  // 80: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
+	0,   // 81: undb.v1.TransactionPart.key_access:type_name -> undb.v1.KeyAccess
+	72,  // 82: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
+	7,   // 83: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
+	48,  // 84: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
+	73,  // 85: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
+	53,  // 86: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
+	8,   // 87: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
+	76,  // 88: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
+	61,  // 89: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
+	63,  // 90: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
+	63,  // 91: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
+	66,  // 92: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
+	59,  // 93: undb.v1.SnapshotRequest.recent_changes:type_name -> undb.v1.RecentChangesRequest
+	71,  // 94: undb.v1.RecentChangesRequest.shards:type_name -> undb.v1.RecentChangesRequest.Shard
+	62,  // 95: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
+	54,  // 96: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
+	74,  // 97: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
+	73,  // 98: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
+	63,  // 99: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
+	62,  // 100: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
+	65,  // 101: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
+	67,  // 102: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
+	69,  // 103: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
+	70,  // 104: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
+	60,  // 105: undb.v1.SnapshotResponse.recent_changes:type_name -> undb.v1.RecentChanges
+	9,   // 106: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
+	62,  // 107: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
+	70,  // 108: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
+	73,  // 109: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
+	68,  // 110: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
+	54,  // 111: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
+	68,  // 112: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
+	72,  // 113: undb.v1.RecentChangesRequest.Shard.epoch:type_name -> undb.v1.Epoch
+	10,  // 114: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	11,  // 115: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	115, // [115:116] is the sub-list for method output_type
+	114, // [114:115] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -6500,7 +6577,7 @@ func file_undb_v1_kv_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
-			NumEnums:      9,
+			NumEnums:      10,
 			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,

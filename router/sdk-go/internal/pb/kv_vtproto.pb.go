@@ -193,6 +193,13 @@ func (m *Header) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.KeyAccess != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.KeyAccess))
+		i--
+		dAtA[i] = 0x8
+		i--
+		dAtA[i] = 0xe8
+	}
 	if m.RawRecords != nil {
 		i--
 		if *m.RawRecords {
@@ -3865,6 +3872,11 @@ func (m *TransactionPart) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.KeyAccess != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.KeyAccess))
+		i--
+		dAtA[i] = 0x38
+	}
 	if m.Turn != 0 {
 		i -= 8
 		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Turn))
@@ -5341,6 +5353,9 @@ func (m *Header) SizeVT() (n int) {
 	}
 	if m.RawRecords != nil {
 		n += 3
+	}
+	if m.KeyAccess != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.KeyAccess))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -6895,6 +6910,9 @@ func (m *TransactionPart) SizeVT() (n int) {
 	if m.Turn != 0 {
 		n += 9
 	}
+	if m.KeyAccess != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.KeyAccess))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -8148,6 +8166,25 @@ func (m *Header) UnmarshalVT(dAtA []byte) error {
 			}
 			b := bool(v != 0)
 			m.RawRecords = &b
+		case 141:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field KeyAccess", wireType)
+			}
+			m.KeyAccess = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.KeyAccess |= KeyAccess(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -16164,6 +16201,25 @@ func (m *TransactionPart) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Turn = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
 			iNdEx += 8
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field KeyAccess", wireType)
+			}
+			m.KeyAccess = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.KeyAccess |= KeyAccess(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -194,24 +194,26 @@ func (x *RouteShard) GetTerm() uint64 {
 }
 
 type TableRoute struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	TableId        uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Partitioning   Partitioning           `protobuf:"varint,3,opt,name=partitioning,proto3,enum=undb.v1.Partitioning" json:"partitioning,omitempty"`
-	Version        *RouteVersion          `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	Shards         []*RouteShard          `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // in key order, no holes
-	Stores         []*RouteStore          `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
-	Digest         uint64                 `protobuf:"varint,7,opt,name=digest,proto3" json:"digest,omitempty"`
-	Stale          bool                   `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`                                       // served from the last good copy while the sources are away
-	HashTags       bool                   `protobuf:"varint,9,opt,name=hash_tags,json=hashTags,proto3" json:"hash_tags,omitempty"`                 // as in TableRecord
-	IsTracked      bool                   `protobuf:"varint,10,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`             // The table records its changes, or its shards are about to.
-	Link           *LinkRole              `protobuf:"bytes,11,opt,name=link,proto3" json:"link,omitempty"`                                         // Without the fence. Unset: the table is not linked.
-	HasSplitHold   bool                   `protobuf:"varint,12,opt,name=has_split_hold,json=hasSplitHold,proto3" json:"has_split_hold,omitempty"`  // A hold is recorded and has taken effect, so clients need not call Splits.Hold.
-	SplitsBlocked  bool                   `protobuf:"varint,13,opt,name=splits_blocked,json=splitsBlocked,proto3" json:"splits_blocked,omitempty"` // The table does not split automatically, because of a hold or its spec.
-	FormatLevel    uint32                 `protobuf:"varint,14,opt,name=format_level,json=formatLevel,proto3" json:"format_level,omitempty"`       // These two are `level` and `converted_level` of the table's TableFormat.
-	ConvertedLevel uint32                 `protobuf:"varint,15,opt,name=converted_level,json=convertedLevel,proto3" json:"converted_level,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	TableId           uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	Name              string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Partitioning      Partitioning           `protobuf:"varint,3,opt,name=partitioning,proto3,enum=undb.v1.Partitioning" json:"partitioning,omitempty"`
+	Version           *RouteVersion          `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	Shards            []*RouteShard          `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // in key order, no holes
+	Stores            []*RouteStore          `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
+	Digest            uint64                 `protobuf:"varint,7,opt,name=digest,proto3" json:"digest,omitempty"`
+	Stale             bool                   `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`                                       // served from the last good copy while the sources are away
+	HashTags          bool                   `protobuf:"varint,9,opt,name=hash_tags,json=hashTags,proto3" json:"hash_tags,omitempty"`                 // Proxies still store a key with a hash tag under that tag.
+	IsTracked         bool                   `protobuf:"varint,10,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`             // The table records its changes, or its shards are about to.
+	Link              *LinkRole              `protobuf:"bytes,11,opt,name=link,proto3" json:"link,omitempty"`                                         // Without the fence. Unset: the table is not linked.
+	HasSplitHold      bool                   `protobuf:"varint,12,opt,name=has_split_hold,json=hasSplitHold,proto3" json:"has_split_hold,omitempty"`  // Always true. Without it, the proxies of version 0.1.2 would ask for a hold during an upgrade.
+	SplitsBlocked     bool                   `protobuf:"varint,13,opt,name=splits_blocked,json=splitsBlocked,proto3" json:"splits_blocked,omitempty"` // The table does not split automatically.
+	FormatLevel       uint32                 `protobuf:"varint,14,opt,name=format_level,json=formatLevel,proto3" json:"format_level,omitempty"`       // These two are `level` and `converted_level` of the table's TableFormat.
+	ConvertedLevel    uint32                 `protobuf:"varint,15,opt,name=converted_level,json=convertedLevel,proto3" json:"converted_level,omitempty"`
+	KeyConversion     uint64                 `protobuf:"varint,16,opt,name=key_conversion,json=keyConversion,proto3" json:"key_conversion,omitempty"`               // Unless it is 0, tagged records are being moved to their names. A restore changes the number.
+	ExpectsTaggedKeys bool                   `protobuf:"varint,17,opt,name=expects_tagged_keys,json=expectsTaggedKeys,proto3" json:"expects_tagged_keys,omitempty"` // The table had some, so scans must wait for that conversion. It stays set afterwards.
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *TableRoute) Reset() {
@@ -347,6 +349,20 @@ func (x *TableRoute) GetConvertedLevel() uint32 {
 		return x.ConvertedLevel
 	}
 	return 0
+}
+
+func (x *TableRoute) GetKeyConversion() uint64 {
+	if x != nil {
+		return x.KeyConversion
+	}
+	return 0
+}
+
+func (x *TableRoute) GetExpectsTaggedKeys() bool {
+	if x != nil {
+		return x.ExpectsTaggedKeys
+	}
+	return false
 }
 
 // A user comes in with its ticket for the table.
@@ -1115,7 +1131,7 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	"RouteShard\x12$\n" +
 	"\x05shard\x18\x01 \x01(\v2\x0e.undb.v1.ShardR\x05shard\x12*\n" +
 	"\x11leader_replica_id\x18\x02 \x01(\x04R\x0fleaderReplicaId\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\"\xab\x04\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\"\x82\x05\n" +
 	"\n" +
 	"TableRoute\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
@@ -1134,7 +1150,9 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	"\x0ehas_split_hold\x18\f \x01(\bR\fhasSplitHold\x12%\n" +
 	"\x0esplits_blocked\x18\r \x01(\bR\rsplitsBlocked\x12!\n" +
 	"\fformat_level\x18\x0e \x01(\rR\vformatLevel\x12'\n" +
-	"\x0fconverted_level\x18\x0f \x01(\rR\x0econvertedLevel\"\xe5\x01\n" +
+	"\x0fconverted_level\x18\x0f \x01(\rR\x0econvertedLevel\x12%\n" +
+	"\x0ekey_conversion\x18\x10 \x01(\x04R\rkeyConversion\x12.\n" +
+	"\x13expects_tagged_keys\x18\x11 \x01(\bR\x11expectsTaggedKeys\"\xe5\x01\n" +
 	"\x0eResolveRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +

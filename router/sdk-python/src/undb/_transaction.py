@@ -14,12 +14,12 @@ from typing import Unpack
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
+from undb._key_range import KeyRange
 from undb._locks import BaseLock
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable
 from undb._retry import Operation, repeatable, write
-from undb._key_range import KeyRange
-from undb._types import COLLECTION_KINDS, Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record, span_message
+from undb._types import COLLECTION_KINDS, Data, Key, KeyLike, Record, Span, span_message, to_datetime, to_key, to_record
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000

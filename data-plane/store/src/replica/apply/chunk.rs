@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn newer_and_broken_bytes_are_told_apart() {
-        let newer = decode_prologue(Bytes::from_static(b"\x04\0\0\0\0\0\0\0\0"));
-        assert_eq!(newer, Err(ChunkError::Newer { what: "snapshot prologue", found: 4 }));
+        let newer = decode_prologue(Bytes::from_static(b"\x05\0\0\0\0\0\0\0\0"));
+        assert_eq!(newer, Err(ChunkError::Newer { what: "snapshot prologue", found: 5 }));
         for broken in [&b""[..], b"\x01", b"\x00\0\0\0\0\0\0\0\0", b"\x01\0\0\0\0\0\0\0\0x"] {
             let decoded = decode_prologue(Bytes::copy_from_slice(broken));
             assert!(matches!(decoded, Err(ChunkError::Malformed(_))), "{decoded:?}");

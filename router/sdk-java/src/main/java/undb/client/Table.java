@@ -134,8 +134,7 @@ public final class Table extends TableReader {
   }
 
   /**
-   * Applies up to 1,000 mutations atomically. Keys in several shards make the batch a
-   * transaction.
+   * Applies up to 1,000 mutations atomically. Keys in several shards make the batch a transaction.
    */
   public List<WriteResult> batch(List<Mutation> mutations) {
     return OperationFuture.await(batchAsync(mutations));

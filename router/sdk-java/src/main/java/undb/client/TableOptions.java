@@ -37,7 +37,10 @@ public final class TableOptions {
     return with(settings.toBuilder().clearSplitKeys().addAllSplitKeys(keys));
   }
 
-  /** Stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is finalized. */
+  /**
+   * Stores keys with a hash tag under their names even before an upgrade from version 0.1.2 is
+   * finalized.
+   */
   public TableOptions literalKeys() {
     return with(settings.toBuilder().setLiteralKeys(true));
   }

@@ -52,8 +52,7 @@ record TableRef(
   }
 
   TableRef in(Snapshot other) {
-    return new TableRef(
-        gateways, name, keys, timeout, Pb.ReadOptions.getDefaultInstance(), other);
+    return new TableRef(gateways, name, keys, timeout, Pb.ReadOptions.getDefaultInstance(), other);
   }
 
   static Pb.Mutation checked(Mutation mutation) {

@@ -185,8 +185,7 @@ public final class Transaction {
   private synchronized CompletableFuture<List<Optional<KeyValue>>> read(
       Operation operation, TableRef table, List<Key> names) {
     TransactionTable state = use(table);
-    List<Key> unread =
-        names.stream().distinct().filter(state::needsRead).toList();
+    List<Key> unread = names.stream().distinct().filter(state::needsRead).toList();
     return readChecked(operation, withChecks(table), unread)
         .thenApply(results -> {
           synchronized (this) {
@@ -195,9 +194,7 @@ public final class Transaction {
               noteCheck(result.getCheck());
               state.noteGet(unread.get(index), result.hasRecord() ? result.getRecord() : null);
             }
-            return names.stream()
-                .map(state::get)
-                .toList();
+            return names.stream().map(state::get).toList();
           }
         });
   }

@@ -55,8 +55,7 @@ public final class Watcher implements AutoCloseable {
     this.received = new Position(start.request.getCursor(), 0);
     this.delivered = received;
     this.receiving = new Operation(table.gateways());
-    this.request =
-        start.request.toBuilder().setTable(table.name()).setSpan(span.message).build();
+    this.request = start.request.toBuilder().setTable(table.name()).setSpan(span.message).build();
   }
 
   private static Backoff reopenPauses() {
