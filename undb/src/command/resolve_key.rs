@@ -40,7 +40,7 @@ pub struct Args {
 enum Form {
     /// The value that Redis and HTTP clients have written
     Tagged,
-    /// The value that the SDKs and `undb kv put` have written
+    /// The value that the SDKs have written, or that `undb kv put` has created
     Literal,
 }
 
@@ -104,6 +104,7 @@ async fn conflicts_in(table: &Table, span: Span) -> Outcome<Vec<Key>> {
 async fn show(table: &Table, conflicts: &[Key]) -> Outcome<()> {
     let describe = |record: Option<Record>| match record {
         Some(record) if let Some(kind) = redis_kind::type_name(record.kind) => format!("(a Redis {kind})"),
+        Some(record) if record.expire_at_ms != 0 => format!("{:.60} (expires)", escaped(&record.value)),
         Some(record) => format!("{:.60}", escaped(&record.value)),
         None => "(deleted)".into(),
     };

@@ -147,9 +147,12 @@ async fn a_table_is_converted_under_load_once_its_names_have_one_value() {
     let (shop, redis) = open(&dev, "shop").await;
     let expected = fill(&redis, 20).await;
     must(redis.run("MSET equal:{1} same two:{1} redis other:{user:1} kept").await);
+    must(redis.run("SET two:{ttl} sdk EX 100000").await);
     must(redis.grow("list", "two:{list}", 300, 150).await);
     let dropped_list = must(redis.value("two:{list}").await);
-    for (name, value) in [("equal:{1}", "same"), ("two:{1}", "sdk"), ("two:{list}", "sdk")] {
+    for (name, value) in
+        [("equal:{1}", "same"), ("two:{1}", "sdk"), ("two:{list}", "sdk"), ("two:{ttl}", "sdk")]
+    {
         must(shop.put(name, value).await);
     }
     must(shop.put(placed(Key::new("row:{1}", "column")), "cell").await);
@@ -162,7 +165,7 @@ async fn a_table_is_converted_under_load_once_its_names_have_one_value() {
 
     let dev = start(&data, false, Some(dev));
     let status = await_words(&dev, "status", |said| said.contains("two different values")).await;
-    for words in ["2 names", "`two:{1}`", "`two:{list}`", "undb resolve-key"] {
+    for words in ["3 names", "`two:{ttl}`", "`two:{1}`", "`two:{list}`", "undb resolve-key"] {
         assert!(status.contains(words), "{status}");
     }
     let (shop, redis) = open(&dev, "shop").await;
@@ -233,10 +236,11 @@ async fn an_old_backup_is_converted(dev: &Dev, dir: &Path, expected: &BTreeMap<S
         assert!(refused.contains("two different values"), "{line}: {refused}");
     }
     assert_eq!(copy.get("two:{1}").await.map_err(|error| error.code()), Err(ErrorCode::Conflict));
-    assert_eq!(must(copy.count(Span::Prefix("user:".into())).await), expected.len() as u64);
+    assert_eq!(must(copy.count(Span::Prefix("user:{1".into())).await), 11);
     good(dev, &format!("resolve-key --table copy --keep tagged --save {}", dir.join("copy.jsonl").display()))
         .await;
     assert_eq!(must(redis.query::<u64>("LLEN two:{list}").await), 300);
+    assert!(must(redis.query::<i64>("TTL two:{ttl}").await) > 0);
     assert!(names(&copy).await.contains(&"other:{user:1}".to_owned()));
 }
 
@@ -333,7 +337,7 @@ async fn linked_tables_are_converted_while_both_sites_are_used() {
     let east = start(&dirs[0], false, Some(east));
     let west = start(&dirs[1], false, Some(west));
     let (standby, active) = (open(&west, "standby").await.1, open(&west, "active").await.1);
-    must(standby.run("READONLY").await);
+    must(standby.run("READONLY any").await);
     let (primary, is_done) = (open(&east, "active").await.1, Cell::new(false));
     let convert = async {
         for (site, table) in [(&east, "standby"), (&east, "active"), (&west, "standby"), (&west, "active")] {
@@ -341,17 +345,22 @@ async fn linked_tables_are_converted_while_both_sites_are_used() {
         }
         is_done.set(true);
     };
-    // The large values come last in the order of the names.
-    let few = |all: &BTreeMap<String, RedisValue>| all.clone().into_iter().rev().take(20).collect();
-    let (of_standby, of_active) = (few(&expected[0]), few(&expected[1]));
+    // These sites serve only reads of strings themselves.
+    let read_strings = async |redis: &RedisClient| {
+        for n in (0..300).cycle().take_while(|_| !is_done.get()) {
+            assert_eq!(must(redis.query::<u32>(&format!("GET user:{{{n}}}:name")).await), n);
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
     tokio::join!(
         convert,
-        read_until(&standby, &of_standby, &is_done),
-        read_until(&active, &of_active, &is_done),
+        read_strings(&standby),
+        read_strings(&active),
         write_until(&primary, "a", &is_done)
     );
-    for (table, redis, expected) in [("standby", &standby, &expected[0]), ("active", &active, &expected[1])] {
-        assert_values(redis, expected).await;
+    assert_values(&open(&east, "standby").await.1, &expected[0]).await;
+    assert_values(&primary, &expected[1]).await;
+    for table in ["standby", "active"] {
         assert_eq!(tagged_records(&open(&west, table).await.0).await, 0);
         good(&east, &format!("link verify {table}")).await;
     }

@@ -34,14 +34,14 @@ pub struct TaggedRecords {
     pub conflicts: Vec<Bytes>,
 }
 
-/// Returns the record that both forms of a key merge into, or `None` if their values differ. It keeps the content type if one
-/// form has it, and the later expiry.
+/// Returns the record that both forms of a key merge into, or `None` if their values differ or only one of them expires. It keeps
+/// the content type if one form has it, and the later expiry.
 pub(super) fn merged(literal: &Record, tagged: &Record) -> Option<Record> {
     let are_plain = !redis_kind::is_composite(literal.kind) && !redis_kind::is_composite(tagged.kind);
-    let expiries = [literal.expire_at_ms, tagged.expire_at_ms];
-    (literal.value == tagged.value && (are_plain || literal.kind == tagged.kind)).then(|| Record {
+    let is_equal = literal.value == tagged.value && (literal.expire_at_ms == 0) == (tagged.expire_at_ms == 0);
+    (is_equal && (are_plain || literal.kind == tagged.kind)).then(|| Record {
         kind: literal.kind.max(tagged.kind),
-        expire_at_ms: if expiries.contains(&0) { 0 } else { expiries[0].max(expiries[1]) },
+        expire_at_ms: literal.expire_at_ms.max(tagged.expire_at_ms),
         ..literal.clone()
     })
 }
