@@ -224,7 +224,9 @@ func (w *Watcher) accept(f *feed, response *pb.ChangesResponse) error {
 			return newError(pb.ErrorCode_NOT_SUPPORTED, "a store sent a kind of change that this client does not know; upgrade the client")
 		}
 		record, isValid := keyedRecord(routes.Hashed, sent.GetRecord())
-		if isValid && !w.table.isLeftOver(record.Key) {
+		// The reader may have received a tagged key before the conversion, so it learns of that key's removal.
+		isRemoval := sent.GetKind() == pb.ChangeEvent_KIND_DELETE || sent.GetKind() == pb.ChangeEvent_KIND_EXPIRE
+		if isValid && (isRemoval || !w.table.isLeftOver(record.Key)) {
 			events = append(events, Event{eventTypes[sent.GetKind()], record, sent.GetPosition(), response.GetCoalesced() || sent.GetSkipsStates()})
 		}
 	}

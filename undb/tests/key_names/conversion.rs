@@ -219,7 +219,11 @@ async fn a_move_is_no_deletion_in_the_stream(shop: &Table, changes: &mut undb_sd
             last.insert(event.key, event.kind);
         }
     }
-    assert!(last.keys().all(|key| named(key.clone()) == *key), "{last:?}");
+    assert_eq!(
+        last.get(&placed("user:{7}:name".into())),
+        Some(&ChangeKind::Delete),
+        "a mirror drops the old key"
+    );
     // This raw client also sees the parts of Redis values.
     last.retain(|key, _| key.hash.starts_with(b"user:") && key.sort.is_empty());
     assert!(last.contains_key(&"user:{7}:name".into()), "{last:?}");

@@ -124,7 +124,7 @@ pub struct ChangeBatch {
 /// A stream that is not read costs the stores no disk space, and does not delay other streams. Dropping it closes it.
 pub struct ChangeStream {
     source: Source,
-    renamer: Option<EventRenamer>,
+    pub(crate) renamer: Option<EventRenamer>,
 }
 
 enum Source {

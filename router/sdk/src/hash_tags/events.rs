@@ -1,11 +1,12 @@
 //! Gives the events of tagged records their names, once the table no longer uses hash tags.
 //!
 //! A move deletes the tagged form, and the put under the name arrives from another shard, earlier or later. An event of a tagged
-//! record is therefore left out if the name has a newer record, whose own event reports it.
+//! record is therefore left out if the name has a newer record, whose own event reports it. A reader may have received the tagged
+//! key before the conversion, so the removal of that key is reported too, unless the reader sees only names.
 
 use super::name_of;
 use super::reads::with_tagged_forms;
-use crate::{ChangeBatch, ChangeCursor, ChangeEvent, Key, Result, Table};
+use crate::{ChangeBatch, ChangeCursor, ChangeEvent, ChangeKind, Key, Result, Table};
 use undb_proto::v1::KeyAccess;
 use undb_types::{KeyRange, TRANSACTION_RECORDS_MAX, encode_key};
 
@@ -13,6 +14,8 @@ use undb_types::{KeyRange, TRANSACTION_RECORDS_MAX, encode_key};
 pub(crate) struct EventRenamer {
     table: Table,
     range: KeyRange,
+    /// The reader translates tagged keys itself, and would take the removal of one for that of its name.
+    pub sees_only_names: bool,
     /// A batch that has not been returned, because its names are being read.
     pending: Option<ChangeBatch>,
     cursor_before: Option<ChangeCursor>,
@@ -26,6 +29,7 @@ impl EventRenamer {
         (had_tags && table.key_access == KeyAccess::Ordinary).then(|| Self {
             table: table.at_this_site().with_stored_keys(),
             range,
+            sees_only_names: false,
             pending: None,
             cursor_before: None,
         })
@@ -72,11 +76,17 @@ impl EventRenamer {
             is_superseded.extend(both[..names.len()].iter().map(Option::is_some));
         }
         let mut is_superseded = is_superseded.into_iter();
-        let rename = |event: &ChangeEvent| match name_of(&event.key) {
-            None => Some(event.clone()),
-            Some(key) => (is_inside(&key) && is_superseded.next() == Some(false))
-                .then(|| ChangeEvent { key, ..event.clone() }),
-        };
-        Ok(events.iter().filter_map(rename).collect())
+        let mut renamed = Vec::with_capacity(events.len());
+        for event in events {
+            let name = name_of(&event.key);
+            let is_removal = matches!(event.kind, ChangeKind::Delete | ChangeKind::Expire);
+            if name.is_none() || (is_removal && !self.sees_only_names) {
+                renamed.push(event.clone());
+            }
+            if let Some(key) = name.filter(|key| is_inside(key) && is_superseded.next() == Some(false)) {
+                renamed.push(ChangeEvent { key, ..event.clone() });
+            }
+        }
+        Ok(renamed)
     }
 }

@@ -82,7 +82,10 @@ impl Selection {
 
     async fn open(&self, from: ChangesFrom, reads_whole_table: bool) -> Result<SelectionWatch> {
         let span = if reads_whole_table { Span::All } else { self.span.clone() };
-        let stream = self.table.shared_changes(span, from).await?;
+        let mut stream = self.table.shared_changes(span, from).await?;
+        if let Some(renamer) = &mut stream.renamer {
+            renamer.sees_only_names = true;
+        }
         Ok(SelectionWatch { selection: self.clone(), stream, reads_whole_table, warning: None })
     }
 }
