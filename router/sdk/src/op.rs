@@ -29,7 +29,7 @@ impl Key {
     /// hash tag beside the key that it stands in.
     pub fn encode(&self, partitioning: Partitioning) -> Result<Bytes> {
         let key = encode_key(partitioning, &self.hash, &self.sort);
-        check_max("bytes of a key (zero bytes and a hash tag count twice)", key.len(), KEY_BYTES_MAX)?;
+        check_max("bytes of a key (zero bytes count twice)", key.len(), KEY_BYTES_MAX)?;
         Ok(key)
     }
 }

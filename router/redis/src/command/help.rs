@@ -436,7 +436,7 @@ fn tables() -> String {
     let kib = |bytes: usize| format!("{} KiB", bytes >> 10);
     let mib = |bytes: usize| format!("{} MiB", bytes >> 20);
     for (what, max) in [
-        ("Key (zero bytes and the hash tag count twice)", "65,500 bytes".to_owned()),
+        ("Key (zero bytes count twice)", "65,500 bytes".to_owned()),
         ("Value", mib(VALUE_BYTES_MAX)),
         ("String that `APPEND`, `SETBIT`, `BITFIELD`, `SETRANGE` or `RESTORE` makes", mib(STRING_BYTES_MAX)),
         (
@@ -506,7 +506,7 @@ fn a_key_may_be_as_long_as_the_docs_say() {
     }
     for key in ["k".repeat(65_536), "\0".repeat(40_000), tagged(40_000)] {
         let refused = encoded(key).expect_err("too long").to_string();
-        assert!(refused.contains("a key (zero bytes and a hash tag count twice)"), "{refused}");
+        assert!(refused.contains("a key (zero bytes count twice)"), "{refused}");
     }
 }
 
