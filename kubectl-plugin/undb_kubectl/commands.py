@@ -135,6 +135,8 @@ def from_workstation(command: Command) -> Command:
         check_flag(command.name, flag)
     if command.name == "resp":
         return command
+    if command.name == "resolve-key" and command.split_values({"--save"})[0]:
+        raise Failure(Exit.UNSUPPORTED, "--save would be lost with the Pod; add --pod, and save in a persistent volume")
     if command.name in ("link repair", "link replay"):
         return with_repair_file(command)
     if command.name.startswith("export") and set(command.split_values(EXPORT_VALUE_FLAGS)[1]) - {"-"}:
