@@ -13,7 +13,6 @@ const EXAMPLES: &str = "\
 Examples:
   undb create table orders                        keys in order, three replicas
   undb create table social --partitioning hash    a hash table, as a graph needs
-  undb create table shop --literal-keys           for both Redis clients and the SDKs
   undb create table sessions --ttl 30m --quota 10Gi
   undb create table config --changes 1d --if-not-exists        for `undb kv watch`
 
