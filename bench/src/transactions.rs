@@ -12,9 +12,9 @@
 //! | Transfer in etcd | Does the same with two calls of `Txn`: one reads both keys, and one compares their revisions and writes them. |
 //!
 //! Latencies come from one client on a table with two shards, so half of those transfers stay within one shard. Rates come
-//! from 64 clients on a table with 64 shards, and for transfers also on a hash table with default settings. etcd has one Raft group, so its transfers never need a second round. The
-//! operations take turns of half a second, and the first round is not counted. CPU time is that of the stores or of etcd,
-//! including the work that follows a reply.
+//! from 64 clients on a table with 64 shards, and for transfers also on a hash table with default settings.
+//! etcd has one Raft group, so its transfers never need a second round. The operations take turns of half a second, and the
+//! first round is not counted. CPU time is that of the stores or of etcd, including the work that follows a reply.
 //!
 //! The count of bytes written includes the logs, the indexes and garbage collection, until the stores write nothing more.
 

@@ -49,7 +49,7 @@ func (t *Table) isConverting() bool {
 // isLeftOver reports whether a key is the tagged form of a record that has moved, or is about to move, to its name.
 func (t *Table) isLeftOver(key Key) bool {
 	routes := t.live.route.Load()
-	return (routes.IsConverting || routes.ExpectsTaggedKeys) && nameOf(key) != key
+	return (routes.IsConverting || routes.HadHashTags) && nameOf(key) != key
 }
 
 // taggedRecords returns the records that these encoded keys still have in the tagged form, by their indexes.

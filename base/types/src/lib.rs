@@ -3,6 +3,7 @@
 //! Never: I/O, async, clocks, wire formats.
 
 pub mod graph_catalog;
+pub mod hash_tag;
 mod id;
 mod key;
 mod key_prefixes;

@@ -54,6 +54,18 @@ pub fn key_conversion(table: &v1::TableRecord) -> Option<&TableFormat> {
     table.format.as_ref().filter(|format| table.hash_tags && format.has_key_fence)
 }
 
+/// Returns true if a table that is being converted has not been searched for tagged records behind its fence. A secondary site can
+/// still receive such records, so a search counts only for one term of the link.
+pub fn needs_key_search(table: &v1::TableRecord) -> bool {
+    let term = table.link.as_ref().and_then(|link| link.role).map_or(0, |role| role.term);
+    key_conversion(table).is_some_and(|format| format.searched_term != Some(term))
+}
+
+/// Returns true if the scans of a table could miss a record that has not been moved to its name yet.
+pub fn expects_tagged_keys(table: &v1::TableRecord) -> bool {
+    needs_key_search(table) || key_conversion(table).is_some_and(|format| !format.lacks_tagged_keys)
+}
+
 pub(crate) fn is_primary(table: &v1::TableRecord) -> bool {
     LinkRole::from(table.link.as_ref().and_then(|link| link.role).unwrap_or_default()).access.is_primary()
 }

@@ -3,6 +3,7 @@
 mod world;
 
 mod capacity_plans;
+mod key_conversion;
 mod plan_agenda;
 mod plan_balance;
 mod plan_converges;

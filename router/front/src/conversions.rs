@@ -2,12 +2,13 @@
 //!
 //! The metadata assigns each sweep to one process, and keeps its position, so another process continues after a crash.
 
+use crate::surveys::read_tables;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use undb_proto::v1::conversion_step::Step;
-use undb_proto::v1::{ConversionResponse, SweepProgress};
+use undb_proto::v1::{ConversionResponse, SurveyRequest, SweepProgress};
 use undb_sdk::hash_tags::{describe_conflicts, named};
 use undb_sdk::{Client, Key, Record, ScanOptions, Table};
 
@@ -35,7 +36,12 @@ pub type Converter = Box<dyn Fn(Table, Vec<(Key, Record)>) -> BoxFuture<'static,
 /// Surveys and sweeps tables for as long as the process runs. The client must have a token of the cluster.
 pub async fn convert_tables(client: Client, converter: Converter) {
     let process = rand::random();
-    tokio::join!(crate::surveys::survey_tables(&client, process), sweep_tables(&client, process, &converter));
+    // A long survey must not delay a search, for which scans are waiting.
+    tokio::join!(
+        read_tables(&client, SurveyRequest { process, ..Default::default() }),
+        read_tables(&client, SurveyRequest { process, is_search: true, ..Default::default() }),
+        sweep_tables(&client, process, &converter)
+    );
 }
 
 async fn sweep_tables(client: &Client, process: u64, converter: &Converter) {

@@ -1,10 +1,12 @@
 //! Splits a hash table before a large import, so that all stores can take part from the first row on.
 
+use bytes::Buf;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use undb_sdk::{Admin, Kind, Partitioning, Table};
 use undb_terminal::output;
+use undb_types::hash_split_points;
 
 /// Up to this many shards, each gets a small part of the input, because they can be written in parallel.
 const SMALL_SHARDS_MAX: u64 = 8;
@@ -48,15 +50,13 @@ pub async fn split_for(admin: &Admin, table: &Table, files: &[PathBuf]) {
 async fn split_into(admin: &Admin, table: &Table, shards: u64) -> undb_sdk::Result<()> {
     loop {
         let ranges = table.shard_ranges();
-        let is_missing =
-            |hash: &u64| ranges.binary_search_by(|range| range.start[..].cmp(&hash.to_be_bytes())).is_err();
-        let missing: Vec<u64> =
-            (1..shards).map(|nth| nth << (64 - shards.ilog2())).filter(is_missing).collect();
+        let mut missing = hash_split_points(shards as u32);
+        missing.retain(|point| ranges.binary_search_by(|range| range.start.cmp(point)).is_err());
         if missing.is_empty() {
             return Ok(());
         }
-        for hash in missing {
-            match admin.split_at_hash(table, hash).await {
+        for mut point in missing {
+            match admin.split_at_hash(table, point.get_u64()).await {
                 // The shard is being split already, or the route is behind.
                 Err(error) if error.kind() == Kind::Retry || is_race(error.code()) => {}
                 begun => begun?,

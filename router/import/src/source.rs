@@ -24,9 +24,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 const BATCH_ROWS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 const QUEUE_BATCHES: usize = 4;
-const MOVED_TO_TAGS: &str = "the input is from a table with literal keys, so its keys with a hash tag are now stored under their \
-                             tag. Redis, HTTP and tagged tables find them there; to read them with any SDK call, import into a \
-                             table that was created with --literal-keys";
+const MOVED_TO_TAGS: &str = "this table still stores keys with a hash tag under that tag, where Redis and HTTP find them; the \
+                             SDKs find them once the cluster's upgrade is finalized";
 pub const NEEDS_KEY: &str = "a CSV import needs a key column; give --key COLUMN";
 
 /// What is imported, and how.

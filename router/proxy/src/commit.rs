@@ -15,7 +15,8 @@ use prost::Message;
 use undb_access::{Pass, Verb};
 use undb_gateway::v1::IdempotencyKey;
 use undb_sdk::gateway_wire::CheckToken;
-use undb_sdk::{Check, Commit, CommitOutcome, Error, Mutation, Partitioning, Table};
+use undb_sdk::hash_tags::named;
+use undb_sdk::{Check, Commit, CommitOutcome, Error, Key, Mutation, Partitioning, Table};
 use undb_types::{TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -28,9 +29,10 @@ struct TableAccess {
 
 impl TableAccess {
     /// The right to write includes the right to read, and so covers conditions and previous values.
-    fn allows_mutations(&self, pass: &Pass) -> bool {
+    fn allows_mutations(&self, pass: &Pass, by_name: bool) -> bool {
         let verb = |mutation: &Mutation| if mutation.is_check() { Verb::Read } else { Verb::Write };
-        self.mutations.iter().all(|mutation| pass.allows_hash_key(verb(mutation), &mutation.key().hash))
+        let hash_key = |key: &Key| if by_name { named(key.clone()).hash } else { key.hash.clone() };
+        self.mutations.iter().all(|mutation| pass.allows_hash_key(verb(mutation), &hash_key(mutation.key())))
     }
 
     fn allows_checks(&self, pass: &Pass) -> bool {
@@ -47,6 +49,8 @@ pub struct Committer<'a> {
     order: Vec<usize>,
     /// It is part of the request id, so proxies of different versions must compute it alike.
     contents: Xxh3Default,
+    /// The commit only asks for the outcome of an earlier attempt.
+    is_lookup: bool,
     /// When the attempts must end, if the client has said so. Set it before adding checks and writes.
     pub deadline: Option<tokio::time::Instant>,
 }
@@ -64,8 +68,15 @@ impl<'a> Committer<'a> {
             tables: Vec::new(),
             order: Vec::new(),
             contents: Xxh3Default::new(),
+            is_lookup: false,
             deadline: None,
         }))
+    }
+
+    /// Makes the commit change nothing, and only return the outcome of an earlier attempt that has committed. It may name keys in the
+    /// tagged form, and its checks need no rights, because the caller discards any other outcome. Call this before adding checks and writes.
+    pub fn only_look_up(&mut self) {
+        self.is_lookup = true;
     }
 
     async fn table_index(&mut self, name: &str) -> Result<usize, Failure> {
@@ -77,6 +88,8 @@ impl<'a> Committer<'a> {
             return Err(Error::TooLarge { what, size: max + 1, max }.into());
         }
         let table = self.shared.open_served(self.who, name).await?.sdk_table()?.for_application();
+        let is_fenced = self.is_lookup && table.at_primary().key_fence_ms().is_some();
+        let table = if is_fenced { table.for_converter().for_application() } else { table };
         let table = table.with_deadline(self.deadline);
         self.tables.push(TableAccess { table, checks: Vec::new(), mutations: Vec::new() });
         Ok(self.tables.len() - 1)
@@ -131,11 +144,11 @@ impl<'a> Committer<'a> {
         for access in &self.tables {
             let name = access.table.name();
             self.who
-                .allow(name, Verb::Read, |pass| access.allows_checks(pass))
+                .allow(name, Verb::Read, |pass| self.is_lookup || access.allows_checks(pass))
                 .await
                 .map_err(WriteError::Denied)?;
             self.who
-                .allow(name, Verb::Write, |pass| access.allows_mutations(pass))
+                .allow(name, Verb::Write, |pass| access.allows_mutations(pass, self.is_lookup))
                 .await
                 .map_err(WriteError::Denied)?;
         }
@@ -150,7 +163,8 @@ impl<'a> Committer<'a> {
             None => None,
         };
         for access in &mut self.tables {
-            access.mutations = std::mem::take(&mut access.mutations).into_iter().map(guarded).collect();
+            let prepare = if self.is_lookup { idempotent::failing } else { guarded };
+            access.mutations = std::mem::take(&mut access.mutations).into_iter().map(prepare).collect();
         }
         let commit = self.take_commit().began_ms(began_ms);
         let commit = if with_results { commit.with_results() } else { commit };

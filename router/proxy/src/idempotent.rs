@@ -19,7 +19,8 @@ use prost::Message;
 use undb_access::Verb;
 use undb_gateway::v1::{IdempotencyKey, error::NextKey};
 use undb_proto::v1::RequestId;
-use undb_sdk::{Batch, Error, ErrorCode, Mutation, OnceError, Partitioning, Table, WriteOutcome};
+use undb_sdk::hash_tags::{has_tag, placed};
+use undb_sdk::{Batch, Error, ErrorCode, Expect, Mutation, OnceError, Partitioning, Table, WriteOutcome};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 const ID_BYTES_MAX: usize = 128;
@@ -28,7 +29,7 @@ const AGE_MS_MAX: u64 = 600_000;
 
 /// Why a write failed.
 pub enum WriteError {
-    /// The caller lacks a right.
+    /// The proxy has refused it, for example because the caller lacks a right.
     Denied(Failure),
     /// The cause, and the values for a new key if this one cannot be used.
     Failed(Error, Option<NextKey>),
@@ -40,6 +41,14 @@ impl From<Error> for WriteError {
     }
 }
 
+async fn allow(who: &Who, table: &Table, mutations: &[Mutation]) -> Result<(), WriteError> {
+    let verb = |mutation: &Mutation| if mutation.is_check() { Verb::Read } else { Verb::Write };
+    let allowed = who.allow(table.name(), Verb::Write, |pass| {
+        mutations.iter().all(|one| pass.allows_hash_key(verb(one), &one.key().hash))
+    });
+    allowed.await.map_err(WriteError::Denied)
+}
+
 /// Applies a batch if the caller may write its keys.
 pub async fn write(
     shared: &Shared,
@@ -49,11 +58,7 @@ pub async fn write(
     key: Option<IdempotencyKey>,
 ) -> Result<WriteOutcome, WriteError> {
     let mutations: Vec<Mutation> = batch.into_iter().collect();
-    let verb = |mutation: &Mutation| if mutation.is_check() { Verb::Read } else { Verb::Write };
-    let allowed = who.allow(table.name(), Verb::Write, |pass| {
-        mutations.iter().all(|one| pass.allows_hash_key(verb(one), &one.key().hash))
-    });
-    allowed.await.map_err(WriteError::Denied)?;
+    allow(who, table, &mutations).await?;
     let once = match &key {
         Some(key) => Some((key, id_of(who, key, digest(mutations.iter().cloned().collect())?)?)),
         None => None,
@@ -61,6 +66,38 @@ pub async fn write(
     let batch: Batch = mutations.into_iter().collect();
     let Some((key, id)) = once else { return Ok(table.write(batch).await?) };
     with_key(shared, table, key, table.write_once(batch, id, key.link_term)).await
+}
+
+/// Returns true if an earlier attempt of an HTTP write with this key can have stored a name under its hash tag. Such an attempt had
+/// another request id, and went to another shard.
+pub fn may_precede_conversion(table: &Table, key: &IdempotencyKey) -> bool {
+    // The margin covers the clients' clocks, and the time until every shard has its fence.
+    table.key_fence_ms().is_some_and(|fence_ms| key.created_ms < fence_ms.saturating_add(AGE_MS_MAX))
+}
+
+/// Makes a mutation fail. A request that has one changes nothing, but still gets the answer that a shard remembers for its id.
+pub fn failing(mutation: Mutation) -> Mutation {
+    mutation.when(Expect::Version(u64::MAX))
+}
+
+/// Returns the outcome of an earlier attempt that has applied these mutations under their hash tags, if there was one.
+pub async fn applied_under_tags(
+    shared: &Shared,
+    who: &Who,
+    table: &Table,
+    mutations: &[Mutation],
+    key: &IdempotencyKey,
+) -> Result<Option<WriteOutcome>, WriteError> {
+    if !may_precede_conversion(table, key) || !mutations.iter().any(|mutation| has_tag(&mutation.key().hash))
+    {
+        return Ok(None);
+    }
+    allow(who, table, mutations).await?;
+    let tagged = || mutations.iter().map(|mutation| mutation.clone().map_key(placed));
+    let (id, table) =
+        (id_of(who, key, digest(tagged().collect())?)?, table.for_converter().for_application());
+    let lookup = table.write_once(tagged().map(failing).collect(), id, key.link_term);
+    Ok(Some(with_key(shared, &table, key, lookup).await?).filter(WriteOutcome::is_applied))
 }
 
 /// Runs a write unless its key is too old.

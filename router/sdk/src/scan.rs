@@ -84,6 +84,7 @@ pub struct ScanOptions {
     resume: Option<Bytes>,
     check_filter: Option<KeyPrefixes>,
     name_pattern: Option<Bytes>,
+    pub(crate) only_tagged: bool,
 }
 
 impl ScanOptions {
@@ -99,6 +100,7 @@ impl ScanOptions {
             resume: None,
             check_filter: None,
             name_pattern: None,
+            only_tagged: false,
         }
     }
 
@@ -323,6 +325,7 @@ impl Scan {
                 wants_check,
                 check_filter: options.check_filter.as_ref().map(Into::into),
                 name_pattern: options.name_pattern.clone(),
+                only_tagged: options.only_tagged,
                 ..Default::default()
             }))
         };

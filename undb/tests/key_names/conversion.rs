@@ -248,6 +248,80 @@ async fn an_old_backup_is_converted(dev: &Dev, dir: &Path, expected: &BTreeMap<S
     assert!(names(&copy).await.contains(&"other:{user:1}".to_owned()));
 }
 
+/// Sends a write with an idempotency key, and returns the response.
+fn write_once(dev: &Dev, path: &str, json: &str, (id, created_ms): (&str, u64)) -> String {
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-sS", "--fail-with-body", "--json", json, &format!("http://{}/v1/{path}", dev.http)]);
+    curl.args([
+        "-H",
+        &format!("Idempotency-Key: {id}"),
+        "-H",
+        &format!("Idempotency-Created-Ms: {created_ms}"),
+    ]);
+    let ran = curl.output().expect("curl runs");
+    assert!(ran.status.success(), "{path}: {ran:?}");
+    String::from_utf8(ran.stdout).expect("text")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_requests_that_span_the_start_of_a_conversion_stay_right() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = start(dir.path(), true, None);
+    let page = async |dev: &Dev, table: &str, query: &str| {
+        let request = format!("GET /v1/tables/{table}/scan?encoding=text&limit=2&{query}");
+        http(&dev.http, &request, "").await.map(|page| page.parse::<Value>().expect("JSON"))
+    };
+    let cursor = |page: &Value| format!("cursor={}", page["cursor"].as_str().expect("a cursor"));
+    let mut cursors = Vec::new();
+    for (table, moving) in [("shop", "a:{z}"), ("plain", "z")] {
+        good(&dev, &SHOP.replace("shop", table)).await;
+        must(open(&dev, table).await.1.run(&format!("MSET b 1 c 1 d 1 e 1 f 1 {moving} 1")).await);
+        cursors.push(cursor(&must(page(&dev, table, "values=true").await)));
+    }
+    let checks = must(page(&dev, "shop", "check=true&prefix=a:%7Bz%7D").await)["checks"].to_string();
+    let commit = |checks: &str, key: &str| {
+        format!(
+            r#"{{"checks": {checks}, "mutations": [{{"op": "increment", "table": "shop", "key": "{key}"}}, {{"op": "increment", "table": "plain", "key": "x"}}]}}"#
+        )
+    };
+    let writes = [
+        ("tables/shop/increment/n:%7B1%7D", "{}".to_owned()),
+        (
+            "tables/shop/batch",
+            r#"{"mutations": [{"op": "increment", "key": "n:{2}"}, {"op": "increment", "key": "n:{z}"}]}"#
+                .to_owned(),
+        ),
+        ("commit", commit("[]", "n:{3}")),
+        ("commit", commit(&checks, "n")),
+    ];
+    let created_ms = undb_runtime::Clock::real().now_ms();
+    let send = |dev: &Dev, id: &str, count: usize| -> Vec<String> {
+        writes[..count].iter().map(|(path, json)| write_once(dev, path, json, (id, created_ms))).collect()
+    };
+    let counters = async |dev: &Dev| {
+        must(open(dev, "shop").await.1.query::<Vec<u64>>("MGET n:{1} n:{2} n:{z} n:{3} n").await)
+    };
+    let first = send(&dev, "first", 4);
+
+    let dev = start(dir.path(), false, Some(dev));
+    for table in ["shop", "plain"] {
+        await_conversion(&dev, table).await;
+        let (table, _) = open(&dev, table).await;
+        eventually("the route", async || table.key_fence_ms().ok_or("none".to_owned())).await;
+    }
+    assert_eq!(send(&dev, "first", 4), first);
+    assert_eq!(counters(&dev).await, [1; 5]);
+    assert_eq!(send(&dev, "second", 3), send(&dev, "second", 3));
+    assert_eq!(counters(&dev).await, [2, 2, 2, 2, 1]);
+
+    let refused = page(&dev, "shop", &cursors[0]).await.expect_err("a key has moved behind it").to_string();
+    assert!(refused.contains("start again"), "{refused}");
+    assert_eq!(must(page(&dev, "plain", &cursors[1]).await)["records"][0]["key"], "d");
+    let again = must(page(&dev, "shop", "values=true").await);
+    assert_eq!(again["records"][0]["key"], "a:{z}");
+    assert_eq!(must(page(&dev, "shop", &cursor(&again)).await)["records"][0]["key"], "c");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_that_grants_a_tag_is_reported_and_then_compares_names() {
     const TOKEN: &str = "the-token-of-all-applications";

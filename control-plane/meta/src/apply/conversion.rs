@@ -32,9 +32,13 @@ impl State {
             return;
         }
         (format.has_key_fence, format.key_conversion) = (true, self.next_revision());
+        (format.searched_term, format.lacks_tagged_keys) = (None, false);
+        if format.key_fence_ms == 0 {
+            format.key_fence_ms = self.now_ms.max(1);
+        }
         table.options_revision = self.next_revision();
         // Versions become stamps, so a record that moves to another shard never gets a version that it has had before.
-        table.version_floor = table.version_floor.max(u64::from(!format.lacks_tagged_keys));
+        table.version_floor = table.version_floor.max(1);
     }
 
     pub(super) fn step_conversion(&mut self, op: v1::ConversionStep) -> Done {
@@ -64,11 +68,14 @@ impl State {
                 restart(&mut format);
                 format.sweep_from_ms = format.sweep_from_ms.min(self.now_ms);
             }
-            Step::Surveyed(lacks_tagged_keys) if known.hash_tags && !format.has_key_fence => {
-                format.lacks_tagged_keys = lacks_tagged_keys;
+            Step::Searched(search)
+                if format.has_key_fence && search.key_conversion == format.key_conversion =>
+            {
+                (format.searched_term, format.lacks_tagged_keys) =
+                    (Some(search.link_term), !search.has_found);
             }
             Step::RestoreTags(_) if has_begun && crate::restore_fence(&known) != 0 => {
-                (known.hash_tags, format.has_key_fence, format.lacks_tagged_keys) = (true, false, false);
+                (known.hash_tags, format.has_key_fence) = (true, false);
                 self.raise_key_fence(&mut known, &mut format);
             }
             Step::RestoreTags(_) => {
@@ -78,7 +85,7 @@ impl State {
             Step::Begin(_)
             | Step::AllowSweep(_)
             | Step::Restart(_)
-            | Step::Surveyed(_)
+            | Step::Searched(_)
             | Step::FollowPrimary(_) => return unchanged(table_result(known)),
             Step::Claim(process) => {
                 let is_due = (1..=self.now_ms).contains(&format.sweep_from_ms) && !is_converted(&known);

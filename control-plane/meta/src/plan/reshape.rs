@@ -169,10 +169,10 @@ impl<'a> Planner<'a> {
                 && store.state() == v1::StoreState::StoreUp
                 && self.view.is_fresh(store.store_id)
         };
-        let (shards, stores) =
-            (self.view.table_shards(table.table_id).len(), state.stores().filter(is_usable).count());
+        let shards = self.view.table_shards(table.table_id).len();
         // If every store has a replica of every shard, a split spreads no writes, and makes transactions cost more.
-        let can_spread = stores > shards.max(table.replication as usize);
+        let can_spread =
+            state.stores().filter(is_usable).nth(shards.max(table.replication as usize)).is_some();
         if can_spread && shards < FIRST_SHARDS_MAX && (is_busy || queue_len * shards >= QUEUE_LEN_MIN) {
             return Some(sizes.split_load_after_ms.min(FIRST_SPLIT_AFTER_MS / shards.min(2) as u64));
         }

@@ -4,7 +4,7 @@ use super::caller::{Caller, from_of};
 use super::login::Login;
 use rand::seq::IteratorRandom;
 use tonic::{Request, Response, Status};
-use undb_meta::conversion::{Need, key_conversion, unconverted};
+use undb_meta::conversion::{Need, expects_tagged_keys, key_conversion, unconverted};
 use undb_proto::v1::conversion_step::Step;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
@@ -41,7 +41,11 @@ impl Conversions {
         // A random choice keeps proxies from competing for one table, and a table that fails from blocking the others.
         let due = unconverted(&state)
             .filter(|(_, need)| matches!(need, Need::Sweep { from_ms } if *from_ms <= now_ms));
-        let due = due.map(|(table, _)| table.table_id).choose(&mut rand::rng());
+        // The scans of a table with tagged records wait for its sweep.
+        let (urgent, others): (Vec<_>, Vec<_>) =
+            due.map(|(table, _)| table).partition(|table| expects_tagged_keys(table));
+        let due = if urgent.is_empty() { others } else { urgent };
+        let due = due.into_iter().map(|table| table.table_id).choose(&mut rand::rng());
         drop(state);
         match due {
             Some(table_id) => self.propose(table_id, Step::Claim(process)).await,

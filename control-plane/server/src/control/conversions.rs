@@ -4,14 +4,16 @@ use super::shared::Control;
 use futures::future::join_all;
 use std::time::Duration;
 use undb_meta::State;
-use undb_meta::conversion::{Need, unconverted};
+use undb_meta::conversion::{Need, needs_key_search, unconverted};
 use undb_proto::v1::conversion_step::Step;
 use undb_proto::v1::{self, meta_command::Op};
 use undb_types::FORMAT_LEVEL;
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The most steps that are proposed concurrently.
-const STEPS_MAX: usize = 100;
+/// A table's scans wait from its first step until it has been searched, so only this many tables are in that state at once.
+const UNSEARCHED_MAX: usize = 16;
+/// A table whose search takes longer no longer delays the others.
+const SEARCH_WITHIN_MS: u64 = 60_000;
 /// The tables whose progress or problem is shown.
 const NAMED_MAX: usize = 10;
 
@@ -22,13 +24,14 @@ pub(super) async fn keep(control: Control) {
         tokio::time::sleep(INTERVAL).await;
         let Some(epoch) = control.0.lease.held().filter(|_| control.has_proxy()) else { continue };
         let state = control.0.meta.state();
-        let mut steps = control.0.surveys.lock().unrecorded(&state);
-        if steps.is_empty() && settled_revision != Some(state.revision()) {
-            steps = unconverted(&state).filter_map(first_step).collect();
-            settled_revision = steps.is_empty().then(|| state.revision());
-            // A step sends the shards new options.
-            steps.retain(|(table_id, _)| control.confirm_options(*table_id).is_ok());
+        if settled_revision == Some(state.revision()) {
+            continue;
         }
+        let mut steps: Vec<_> = unconverted(&state).filter_map(first_step).collect();
+        settled_revision = steps.is_empty().then(|| state.revision());
+        // A step sends the shards new options.
+        steps.retain(|(table_id, _)| control.confirm_options(*table_id).is_ok());
+        steps.truncate(UNSEARCHED_MAX.saturating_sub(recent_searches(&state)));
         drop(state);
         let propose = |(table_id, step)| {
             control
@@ -37,10 +40,14 @@ pub(super) async fn keep(control: Control) {
                 .propose(epoch, Op::StepConversion(v1::ConversionStep { table_id, step: Some(step) }))
         };
         // A step that fails is taken again in the next round.
-        for part in steps.chunks(STEPS_MAX) {
-            join_all(part.iter().cloned().map(propose)).await;
-        }
+        join_all(steps.into_iter().map(propose)).await;
     }
+}
+
+fn recent_searches(state: &State) -> usize {
+    let now_ms = undb_runtime::Clock::real().now_ms();
+    let formats = state.tables().filter(|table| needs_key_search(table)).flat_map(|table| &table.format);
+    formats.filter(|format| format.key_fence_ms.abs_diff(now_ms) < SEARCH_WITHIN_MS).count()
 }
 
 fn first_step((table, need): (&v1::TableRecord, Need)) -> Option<(u64, Step)> {

@@ -1,13 +1,12 @@
 //! Has the proxies search the tables that still use hash tags for names with two values (docs/internals/conversions.md).
 //!
 //! The results hold the cluster's level, so they are needed while metadata cannot store them yet. They are kept in memory, and
-//! another holder of the control lease begins again. This module is pure.
+//! another holder of the control lease begins again. The searches behind a key fence are assigned here too. This module is pure.
 
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap};
 use undb_meta::State;
-use undb_meta::conversion::uses_hash_tags;
-use undb_proto::v1::conversion_step::Step;
+use undb_meta::conversion::{needs_key_search, uses_hash_tags};
 use undb_proto::v1::{self, TableState};
 use undb_spec::matches_table;
 use undb_types::FORMAT_LEVEL;
@@ -23,6 +22,7 @@ const LINES_MAX: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
     claims: HashMap<u64, Claim>,
+    searches: HashMap<u64, Claim>,
     finished: HashMap<u64, Survey>,
     /// Since when only the surveys keep the upgrade from being finalized. Older results do not count.
     awaited_since_ms: Option<u64>,
@@ -48,12 +48,14 @@ impl Survey {
     }
 }
 
+fn readable_tables(state: &State) -> impl Iterator<Item = &v1::TableRecord> {
+    state
+        .tables()
+        .filter(|table| table.state() == TableState::TableReady && undb_meta::restore_fence(table) == 0)
+}
+
 fn surveyed_tables(state: &State) -> impl Iterator<Item = &v1::TableRecord> {
-    state.tables().filter(|table| {
-        uses_hash_tags(table)
-            && table.state() == TableState::TableReady
-            && undb_meta::restore_fence(table) == 0
-    })
+    readable_tables(state).filter(|table| uses_hash_tags(table))
 }
 
 /// Returns the prefixes that policies grant on a table, each with the name of its policy.
@@ -73,9 +75,11 @@ fn granted_prefixes<'a>(state: &'a State, table: &'a str) -> impl Iterator<Item 
 impl Surveys {
     /// Records a proxy's report, and gives the proxy the next table.
     pub fn exchange(&mut self, state: &State, request: v1::SurveyRequest, now_ms: u64) -> v1::SurveyResponse {
-        let v1::SurveyRequest { process, table_id, result } = request;
-        let claim = self.claims.get_mut(&table_id).filter(|claim| claim.process == process);
+        let v1::SurveyRequest { process, table_id, result, is_search } = request;
+        let claims = if is_search { &mut self.searches } else { &mut self.claims };
+        let claim = claims.get_mut(&table_id).filter(|claim| claim.process == process);
         match (claim, result) {
+            (Some(_), Some(_)) if is_search => {}
             (Some(claim), Some(result)) => {
                 self.finished.insert(table_id, Survey { began_ms: claim.began_ms, ended_ms: now_ms, result });
                 self.claims.remove(&table_id);
@@ -85,6 +89,9 @@ impl Surveys {
                 return v1::SurveyResponse::default();
             }
             _ => {}
+        }
+        if is_search {
+            return self.next_search(state, process, now_ms);
         }
         let is_free = |table: &&v1::TableRecord| {
             self.claims.get(&table.table_id).is_none_or(|claim| claim.until_ms <= now_ms)
@@ -101,6 +108,24 @@ impl Surveys {
             granted_prefixes(state, &table.name).map(|(_, prefix)| prefix).collect();
         let (name, prefixes) = (table.name.clone(), prefixes.into_iter().cloned().collect());
         v1::SurveyResponse { error: None, table: name, table_id: table.table_id, prefixes, expects_more }
+    }
+
+    /// A claim outlasts its search, so a search that has failed is repeated after a pause.
+    fn next_search(&mut self, state: &State, process: u64, now_ms: u64) -> v1::SurveyResponse {
+        self.searches.retain(|table_id, claim| {
+            claim.until_ms > now_ms && state.table(*table_id).is_some_and(needs_key_search)
+        });
+        let is_due = |table: &&v1::TableRecord| {
+            needs_key_search(table) && !self.searches.contains_key(&table.table_id)
+        };
+        let response = v1::SurveyResponse {
+            expects_more: state.tables().any(|table| table.hash_tags),
+            ..Default::default()
+        };
+        let Some(table) = readable_tables(state).find(is_due) else { return response };
+        self.searches
+            .insert(table.table_id, Claim { process, began_ms: now_ms, until_ms: now_ms + CLAIM_MS });
+        v1::SurveyResponse { table: table.name.clone(), table_id: table.table_id, ..response }
     }
 
     fn due_ms(&self, table_id: u64) -> u64 {
@@ -130,25 +155,6 @@ impl Surveys {
         let is_complete = surveys().all(|survey| survey.is_some_and(|survey| survey.began_ms >= since_ms));
         self.awaited_since_ms = (!is_complete).then_some(since_ms);
         is_complete
-    }
-
-    /// Returns the steps that record in metadata which tables have no tagged records.
-    pub fn unrecorded(&mut self, state: &State) -> Vec<(u64, Step)> {
-        if state.cluster().level < FORMAT_LEVEL {
-            return Vec::new();
-        }
-        self.finished.retain(|table_id, _| {
-            state
-                .table(*table_id)
-                .is_some_and(|table| uses_hash_tags(table) && table.state() != TableState::TableDeleted)
-        });
-        let step = |(table_id, survey): (&u64, &Survey)| {
-            let lacks = survey.result.tagged_records == 0 && !survey.has_obstacle();
-            let recorded =
-                state.table(*table_id)?.format.as_ref().is_some_and(|format| format.lacks_tagged_keys);
-            (lacks != recorded).then_some((*table_id, Step::Surveyed(lacks)))
-        };
-        self.finished.iter().filter_map(step).collect()
     }
 
     /// Adds the names with two values, and the policies that seem to grant a tag.

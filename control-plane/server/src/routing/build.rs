@@ -46,10 +46,8 @@ pub(super) fn table_route(
         stale: false,
         hash_tags: conversion::uses_hash_tags(table),
         key_conversion: conversion::key_conversion(table).map_or(0, |format| format.key_conversion),
-        expects_tagged_keys: table
-            .format
-            .as_ref()
-            .is_some_and(|format| format.has_key_fence && !format.lacks_tagged_keys),
+        expects_tagged_keys: conversion::expects_tagged_keys(table),
+        key_fence_ms: table.format.as_ref().map_or(0, |format| format.key_fence_ms),
         is_tracked: table.options.as_ref().is_some_and(|options| options.change_retention_ms > 0),
         link: table.link.as_ref().and_then(|link| link.role).map(|role| v1::LinkRole { fence: 0, ..role }),
         has_split_hold: true,
@@ -120,7 +118,7 @@ pub(super) fn is_whole(route: &v1::TableRoute) -> bool {
 /// What changed between two routes of one table; `None` when a snapshot is the shorter way.
 pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::RouteDelta> {
     let same = |r: &v1::TableRoute| {
-        let keys = (r.hash_tags, r.key_conversion, r.expects_tagged_keys);
+        let keys = (r.hash_tags, r.key_conversion, r.expects_tagged_keys, r.key_fence_ms);
         (
             r.table_id,
             r.version.map(|v| v.incarnation),

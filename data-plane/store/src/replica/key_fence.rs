@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{self, ErrorCode, KeyAccess};
 use undb_proto::wire_error;
-use undb_types::{Partitioning, decode_key, hash_key_start};
+use undb_types::hash_tag::is_tagged;
+use undb_types::{Partitioning, hash_key_start};
 
 const RETRY_MS: u32 = 50;
 
@@ -28,15 +29,6 @@ pub struct KeyFence {
 
 /// Keeps the converter waiting until it is dropped.
 pub type TaggedWrite = Arc<()>;
-
-/// Returns true if the sort key is marked as a name, and that name has the hash key as its tag.
-fn is_tagged(partitioning: Partitioning, key: &[u8]) -> bool {
-    hash_key_start(partitioning, key).is_some_and(|start| key.get(start.len()) == Some(&2))
-        && decode_key(partitioning, key).is_ok_and(|(hash, sort)| {
-            let braced = [b"{", &undb_types::key_prefix(&hash)[..], b"}"].concat();
-            sort.windows(braced.len()).any(|window| window == braced)
-        })
-}
 
 /// A range that continues beyond its first hash key belongs to a scan of the table, which may resume at any key.
 fn is_tagged_range(partitioning: Partitioning, start: &[u8], end: &[u8]) -> bool {
@@ -130,6 +122,12 @@ impl KeyFence {
             _ => Ok(None),
         }
     }
+}
+
+/// Reduces a page to its tagged records, and returns the size of the others.
+pub fn keep_tagged(page: &mut v1::ScanResponse, partitioning: Partitioning) -> u64 {
+    let others = page.records.extract_if(.., |record| !is_tagged(partitioning, &record.key));
+    others.map(|record| (record.key.len() + record.value.len()) as u64).sum()
 }
 
 /// Checks a read of a pinned view. `had_fence` is the state of the fence in the view, and `has_fence` its present state.

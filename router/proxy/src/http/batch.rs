@@ -206,6 +206,14 @@ pub(super) async fn write(
     let table = layout::writer_of(table, mutations.iter().map(Mutation::key)).for_application();
     loop {
         let had_tags = table.hash_tags();
+        if let Some(key) = &key
+            && let Some(outcome) =
+                Box::pin(idempotent::applied_under_tags(shared, who, &table, &mutations, key))
+                    .await
+                    .map_err(refusal)?
+        {
+            return Ok(outcome);
+        }
         let batch = mutations.iter().map(|mutation| stored(&table, mutation.clone())).collect();
         match idempotent::write(shared, who, &table, batch, key.clone()).await {
             Err(WriteError::Failed(error, _)) if had_tags && table.has_left_hash_tags(error.code()).await => {

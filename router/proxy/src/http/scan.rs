@@ -2,7 +2,9 @@
 
 use super::checked::{self, wants_checks};
 use super::json::counted_response;
-use super::tagged_keys::{LargeTables, SEARCH_CURSOR, TaggedKeys, TaggedScan};
+use super::tagged_keys::{
+    CONVERTED, LargeTables, NAMES_CURSOR, SEARCH_CURSOR, TaggedKeys, TaggedScan, check_earlier_position,
+};
 use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::Failure;
 use crate::collection::PagedString;
@@ -111,7 +113,12 @@ pub async fn scan(
     let cx = cx.at_primary_if(with_checks);
     let search_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(SEARCH_CURSOR));
     let is_searching = search_cursor.is_some();
-    let cursor = search_cursor.or(query.cursor.as_deref()).map(|cursor| URL_SAFE_NO_PAD.decode(cursor));
+    let names_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(NAMES_CURSOR));
+    let is_among_names = names_cursor.is_some();
+    let cursor = search_cursor
+        .or(names_cursor)
+        .or(query.cursor.as_deref())
+        .map(|cursor| URL_SAFE_NO_PAD.decode(cursor));
     let cursor = cursor.transpose().map_err(|_| bad(NOT_OURS))?.map(Bytes::from);
     let served = cx.whole.table().map(|table| if with_checks { table.at_primary() } else { table });
     let cursors = Cursors(served.as_ref().map(undb_sdk::Table::pinned));
@@ -137,18 +144,32 @@ pub async fn scan(
             )
             .await?
         }
-        None if is_searching => {
-            return Err(bad(
-                "the table's keys have been converted since this cursor was made; start again without it",
-            ));
-        }
+        None if is_searching => return Err(bad(CONVERTED)),
         None => {
+            let converted = served.as_ref().filter(|table| table.key_fence_ms().is_some());
+            if let Some((table, position)) =
+                converted.zip(from.as_ref()).filter(|(_, position)| !is_among_names && !position.is_empty())
+            {
+                Box::pin(check_earlier_position(table, &prefix, position)).await?;
+            }
             let walk = Walk { from, prefix, values, skips_parts: true, pattern: None };
             let ((found, next), checks) = match with_checks {
                 true => checked::walk(&cx.whole.sdk_table()?.at_primary(), walk, limit).await?,
                 false => (cx.keys.walk(walk, limit).await?, Vec::new()),
             };
-            Page { found, cursor: cursors.after_read(next).await?, checks, warning: None }
+            // The conversion may have begun during this read.
+            if let Some(table) =
+                served.as_ref().filter(|table| converted.is_none() && table.key_fence_ms().is_some())
+            {
+                return Err(Failure::from(table.still_converting()).into());
+            }
+            let mark = if converted.is_some() { NAMES_CURSOR } else { "" };
+            Page {
+                found,
+                cursor: cursors.after_read(next).await?.map(|next| format!("{mark}{next}")),
+                checks,
+                warning: None,
+            }
         }
     };
     let mut records: Vec<Value> = page.found.iter().filter_map(|found| query.encoding.show(found)).collect();

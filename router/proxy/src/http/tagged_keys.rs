@@ -16,11 +16,15 @@ use serde::Deserialize;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_sdk::hash_tags::{Selection, SelectionScan};
-use undb_sdk::{Span, Table};
+use undb_sdk::hash_tags::{Selection, SelectionScan, has_tag};
+use undb_sdk::{ScanOptions, Span, Table};
 
 /// Begins the cursors of the search. The dot is not part of the base64 alphabet.
 pub(super) const SEARCH_CURSOR: &str = "t.";
+/// Begins the cursors of a table that has stopped using hash tags, so that they differ from its earlier ones.
+pub(super) const NAMES_CURSOR: &str = "n.";
+pub(super) const CONVERTED: &str =
+    "the table's keys have been converted since this cursor was made; start again without it";
 const KEYS_MAX: u64 = 100_000;
 const SKIP_FOR: Duration = Duration::from_secs(600);
 const INCOMPLETE: &str = "keys with a hash tag may be missing, because the table is too large to search for them; finalize \
@@ -50,6 +54,26 @@ impl LargeTables {
         tables.retain(|_, since| since.elapsed() < SKIP_FOR);
         tables.insert(table.to_owned(), Instant::now());
     }
+}
+
+/// Refuses a position from before the table's conversion if a key can have moved from ahead of it to behind it.
+pub(super) async fn check_earlier_position(
+    table: &Table,
+    prefix: &Bytes,
+    position: &Bytes,
+) -> Result<(), Refused> {
+    let has_passed_tag = async {
+        // A reverse scan begins before its position.
+        let options = ScanOptions::prefix(prefix).reverse().resume(position.clone()).keys_only();
+        let mut passed = table.scan(options.page_len(10_000).names_like(Some("*{?*}*".into())))?;
+        while let Some((key, _)) = passed.next().await? {
+            if has_tag(&key.hash) {
+                return Ok(true);
+            }
+        }
+        undb_sdk::Result::Ok(false)
+    };
+    if has_passed_tag.await.map_err(Failure::from)? { Err(bad(CONVERTED)) } else { Ok(()) }
 }
 
 /// One request of a scan, whose prefix the client may read.

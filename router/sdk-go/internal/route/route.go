@@ -51,8 +51,10 @@ type Route struct {
 	HashTags bool
 	// IsConverting is set while such keys are being moved to their names.
 	IsConverting bool
-	// ExpectsTaggedKeys is set if the table had such keys when that conversion began.
+	// ExpectsTaggedKeys is set while some may remain.
 	ExpectsTaggedKeys bool
+	// HadHashTags is set once that conversion has begun.
+	HadHashTags bool
 	// Shards are the router's shards in key order, with those replaced that stores have reported as newer.
 	Shards []*Shard
 
@@ -75,6 +77,7 @@ func (r *Route) WithSnapshot(snapshot *pb.TableRoute) (*Route, error) {
 		HashTags:          snapshot.GetHashTags(),
 		IsConverting:      snapshot.GetKeyConversion() != 0,
 		ExpectsTaggedKeys: snapshot.GetExpectsTaggedKeys(),
+		HadHashTags:       snapshot.GetKeyFenceMs() != 0,
 	}
 	if !next.Hashed && snapshot.GetPartitioning() != pb.Partitioning_PARTITIONING_RANGE {
 		return nil, ErrInvalid

@@ -25,7 +25,7 @@ impl EventRenamer {
     /// Returns `None` if the table cannot have events of tagged records.
     pub fn new(table: &Table, range: KeyRange) -> Option<Self> {
         let routes = table.route.current();
-        let had_tags = routes.hash_tags || routes.key_conversion != 0 || routes.expects_tagged_keys;
+        let had_tags = routes.hash_tags || routes.key_fence_ms != 0;
         (had_tags && table.key_access == KeyAccess::Ordinary).then(|| Self {
             table: table.at_this_site().with_stored_keys(),
             range,

@@ -24,29 +24,21 @@ pub(crate) use events::EventRenamer;
 pub use moves::TaggedRecords;
 pub(crate) use search::Search;
 pub use selection::{Selection, SelectionScan, SelectionWatch, WatchStart};
+pub use undb_types::hash_tag::slot;
 
 use crate::{Error, ErrorCode, Key, Table};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use undb_proto::v1::KeyAccess;
-use undb_types::{Partitioning, decode_key, encode_key};
+use undb_types::hash_tag::{self, MARK as TAGGED};
+use undb_types::{Partitioning, encode_key};
 
-const TAGGED: u8 = 2;
 /// The most names that a message lists.
 const NAMED_MAX: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shards of a table get their fence at about the time at which its route changes.
 const ROUTE_WITHIN: Duration = Duration::from_secs(5);
-
-/// Returns the hash tag of a name, or the whole name if it has none. Redis Cluster chooses a key's slot by this.
-pub fn slot(name: &[u8]) -> &[u8] {
-    let tag = || {
-        let rest = &name[name.iter().position(|byte| *byte == b'{')? + 1..];
-        Some(&rest[..rest.iter().position(|byte| *byte == b'}')?])
-    };
-    tag().filter(|tag| !tag.is_empty()).unwrap_or(name)
-}
 
 /// Returns true if a name has a tagged form.
 pub fn has_tag(name: &[u8]) -> bool {
@@ -63,8 +55,7 @@ pub fn placed(name: Key) -> Key {
 }
 
 fn name_of(stored: &Key) -> Option<Key> {
-    let (name, sort) = decode_key(Partitioning::Range, stored.sort.strip_prefix(&[TAGGED])?).ok()?;
-    (name != stored.hash && slot(&name) == stored.hash).then(|| Key::new(name, sort))
+    hash_tag::name_of(&stored.hash, &stored.sort).map(|(hash, sort)| Key { hash, sort })
 }
 
 /// Returns the name of a stored key. A key that [`placed`] cannot have produced is returned unchanged.
@@ -102,6 +93,12 @@ impl Table {
             false => self.serving_routes().key_conversion,
         };
         Some(conversion).filter(|number| *number != 0)
+    }
+
+    /// Returns when the table stopped storing keys under their hash tags, unless it still does or never has.
+    #[doc(hidden)] // For proxies.
+    pub fn key_fence_ms(&self) -> Option<u64> {
+        Some(self.serving_routes().key_fence_ms).filter(|time_ms| *time_ms != 0)
     }
 
     /// Returns the same table without the rules of this module: each call addresses exactly the key that it is given.
@@ -142,7 +139,9 @@ impl Table {
         }
     }
 
-    fn still_converting(&self) -> Error {
+    /// Returns the retryable refusal of a call that could miss a record which is being moved.
+    #[doc(hidden)] // For proxies.
+    pub fn still_converting(&self) -> Error {
         let message = format!(
             "table {} is moving its keys with hash tags to their names; try again, or see `undb status`",
             self.name()

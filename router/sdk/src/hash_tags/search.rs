@@ -4,13 +4,19 @@
 //! its turn at the proxies. The client remembers how far it has come, because a record never returns to the tagged form.
 
 use super::{POLL_INTERVAL, TAGGED, has_tag, name_of};
-use crate::{ErrorCode, Key, Keys, Query, Record, Result, ScanOptions, Span, Table};
+use crate::{ErrorCode, Key, Keys, Query, Record, Result, Scan, ScanOptions, Span, Table};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use tokio::time::{sleep, timeout_at};
+use undb_proto::v1::{KeySearch, conversion_step::Step};
+use undb_types::KeyRange;
 
 const PAGE_LEN: u32 = 1000;
+/// The stores send only the tagged keys of these pages.
+const FILTERED_PAGE_LEN: u32 = 10_000;
+const SHARDS_AT_ONCE: usize = 64;
 
 /// One client's search of one table for tagged records.
 #[derive(Debug, Default)]
@@ -26,6 +32,24 @@ struct Progress {
 }
 
 impl Table {
+    /// Finds out whether this site has any tagged record, and records the answer, so that the scans of a table without one need not wait
+    /// for the sweep. The fence keeps the answer true.
+    #[doc(hidden)] // For proxies.
+    pub async fn search_for_tagged_keys(&self) -> Result<()> {
+        let table = self.for_converter().at_this_site();
+        let (key_conversion, link_term) =
+            (table.key_conversion().ok_or_else(|| self.still_converting())?, table.link_term());
+        let has_tagged = |range: KeyRange| {
+            let mut options = ScanOptions::all().keys_only().page_len(FILTERED_PAGE_LEN);
+            options.only_tagged = true;
+            let mut scan = Scan::within(table.clone(), options, range);
+            async move { scan.next().await.map(|found| found.is_some()) }
+        };
+        let found = stream::iter(table.shard_ranges()).map(has_tagged).buffer_unordered(SHARDS_AT_ONCE);
+        let has_found = found.try_any(std::future::ready).await?;
+        self.step_conversion(Step::Searched(KeySearch { key_conversion, link_term, has_found })).await
+    }
+
     /// Returns once the records of a span are stored under their names, except for names with two values.
     pub(crate) async fn prepare_span(&self, span: &Span) -> Result<()> {
         if !self.is_converting() || self.is_at_snapshot() {

@@ -76,6 +76,7 @@ pub(crate) struct RouteTable {
     pub hash_tags: bool,
     pub key_conversion: u64,
     pub expects_tagged_keys: bool,
+    pub key_fence_ms: u64,
     /// The table does not split automatically.
     pub splits_blocked: bool,
     /// As in `v1::TableRoute`.
@@ -134,6 +135,7 @@ impl RouteTable {
             hash_tags: route.hash_tags,
             key_conversion: route.key_conversion,
             expects_tagged_keys: route.expects_tagged_keys,
+            key_fence_ms: route.key_fence_ms,
             splits_blocked: route.splits_blocked,
             format_level: route.format_level,
             converted_level: route.converted_level,
@@ -405,6 +407,7 @@ impl RouteTable {
             hash_tags: self.hash_tags,
             key_conversion: self.key_conversion,
             expects_tagged_keys: self.expects_tagged_keys,
+            key_fence_ms: self.key_fence_ms,
             has_split_hold: true,
             splits_blocked: self.splits_blocked,
             format_level: self.format_level,

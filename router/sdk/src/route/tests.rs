@@ -42,6 +42,7 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
         has_split_hold: true,
         key_conversion: 0,
         expects_tagged_keys: false,
+        key_fence_ms: 0,
         splits_blocked: false,
         format_level: 0,
         converted_level: 0,

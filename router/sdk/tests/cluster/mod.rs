@@ -552,6 +552,7 @@ impl World {
             has_split_hold: true,
             key_conversion: 0,
             expects_tagged_keys: false,
+            key_fence_ms: 0,
             splits_blocked: false,
             format_level: 0,
             converted_level: 0,

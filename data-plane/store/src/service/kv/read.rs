@@ -432,6 +432,9 @@ pub(super) fn page_answer(
         unsent_bytes += crate::admission::audience::hide_in_page(&mut page, partitioning, scan.reverse);
     }
     unsent_bytes += super::name_pattern::keep_matches(&mut page, partitioning, scan);
+    if scan.only_tagged {
+        unsent_bytes += crate::replica::key_fence::keep_tagged(&mut page, partitioning);
+    }
     reply.tally.iter().for_each(|tally| tally.charge(unsent_bytes));
     pay(page, &mut reply.bytes).map(Answer::Scan)
 }

@@ -24,6 +24,7 @@ pub struct SelectionScan {
     matches: VecDeque<(Key, Record)>,
     keys_only: bool,
     page_len: usize,
+    began_among_tags: bool,
     /// How many keys the search has read.
     pub searched: u64,
     /// The client may not read all tags that could match, so the search has ended early.
@@ -91,6 +92,7 @@ impl Selection {
             matches: VecDeque::new(),
             keys_only,
             page_len: page_len.max(1) as usize,
+            began_among_tags: table.hash_tags(),
             searched: 0,
             is_search_denied: false,
             is_page_of_one_moment: true,
@@ -120,14 +122,17 @@ impl SelectionScan {
 
     /// Returns the next page, which can be empty, or `None` at the end. Fails if the table has been replaced.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
-        if let Some(own_range) = &mut self.own_range
-            && let Some(mut page) = read_page(own_range, &mut self.checks).await?
-        {
+        let page = match &mut self.own_range {
+            Some(own_range) => read_page(own_range, &mut self.checks).await?,
+            None => None,
+        };
+        // The conversion can move a key from ahead of the scan to behind it.
+        if self.began_among_tags && !self.selection.table.hash_tags() {
+            return Err(self.selection.table.still_converting());
+        }
+        if let Some(mut page) = page {
             page.retain(|(key, _)| self.selection.contains(key));
             return Ok(Some(page));
-        }
-        if self.search.is_some() && !self.selection.table.hash_tags() {
-            return Err(self.selection.table.still_converting());
         }
         if self.matches.is_empty() && !self.search_further().await? {
             return Ok(None);
