@@ -692,6 +692,9 @@ pub struct ScanRequest {
     /// Asks for `names` instead of records. It needs the consistency PINNED, and the range of the whole shard.
     #[prost(bool, tag = "12")]
     pub counts_names: bool,
+    /// The page has only the records that are stored under a hash tag. The limits apply before this filter does.
+    #[prost(bool, tag = "13")]
+    pub only_tagged: bool,
 }
 /// The encoded keys that have one of the prefixes after their first `offset` bytes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6020,9 +6023,25 @@ pub struct TableFormat {
     /// The revision at which the table's tagged records last began to be moved.
     #[prost(uint64, tag = "8")]
     pub key_conversion: u64,
-    /// The last survey has found none.
+    /// The last search has found none.
     #[prost(bool, tag = "9")]
     pub lacks_tagged_keys: bool,
+    /// The term of the table's link in which that search ran, or 0 without a link.
+    #[prost(uint64, optional, tag = "10")]
+    pub searched_term: ::core::option::Option<u64>,
+    /// When the key fence was first raised.
+    #[prost(uint64, tag = "11")]
+    pub key_fence_ms: u64,
+}
+/// A search of all shards for tagged records, which has run behind the key fence.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeySearch {
+    #[prost(uint64, tag = "1")]
+    pub key_conversion: u64,
+    #[prost(uint64, tag = "2")]
+    pub link_term: u64,
+    #[prost(bool, tag = "3")]
+    pub has_found: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SweepProgress {
@@ -6047,7 +6066,7 @@ pub struct SweepProgress {
 pub struct ConversionStep {
     #[prost(uint64, tag = "1")]
     pub table_id: u64,
-    #[prost(oneof = "conversion_step::Step", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "conversion_step::Step", tags = "2, 3, 4, 5, 6, 7, 11, 9, 10")]
     pub step: ::core::option::Option<conversion_step::Step>,
 }
 /// Nested message and enum types in `ConversionStep`.
@@ -6071,9 +6090,8 @@ pub mod conversion_step {
         Advance(super::SweepProgress),
         #[prost(message, tag = "7")]
         Finish(super::SweepProgress),
-        /// A survey has ended. The value is true if it has found no tagged record.
-        #[prost(bool, tag = "8")]
-        Surveyed(bool),
+        #[prost(message, tag = "11")]
+        Searched(super::KeySearch),
         /// A restore is about to load tagged records.
         #[prost(message, tag = "9")]
         RestoreTags(super::Empty),
@@ -6776,12 +6794,13 @@ pub struct SurveyRequest {
     /// Without it, the proxy is still reading that table, and gets no other.
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<SurveyResult>,
+    /// The request is about a KeySearch, whose result the proxy records itself.
+    #[prost(bool, tag = "4")]
+    pub is_search: bool,
 }
 /// What a table has stored under hash tags.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SurveyResult {
-    #[prost(uint64, tag = "1")]
-    pub tagged_records: u64,
     /// The number of names with two different values.
     #[prost(uint64, tag = "2")]
     pub conflict_count: u64,
@@ -9470,9 +9489,12 @@ pub struct TableRoute {
     /// Unless it is 0, tagged records are being moved to their names. A restore changes the number.
     #[prost(uint64, tag = "16")]
     pub key_conversion: u64,
-    /// The table had some, so scans must wait for that conversion. It stays set afterwards.
+    /// Some may remain, so scans must wait for that conversion.
     #[prost(bool, tag = "17")]
     pub expects_tagged_keys: bool,
+    /// When the table stopped storing keys under hash tags, or 0 if it has not, or never used them.
+    #[prost(uint64, tag = "18")]
+    pub key_fence_ms: u64,
 }
 /// A user comes in with its ticket for the table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

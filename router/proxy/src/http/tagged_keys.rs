@@ -71,7 +71,7 @@ pub(super) async fn check_earlier_position(
                 return Ok(true);
             }
         }
-        undb_sdk::Result::Ok(false)
+        Ok::<_, undb_sdk::Error>(false)
     };
     if has_passed_tag.await.map_err(Failure::from)? { Err(bad(CONVERTED)) } else { Ok(()) }
 }
