@@ -285,10 +285,10 @@ async fn http_requests_that_span_the_start_of_a_conversion_stay_right() {
         )
     };
     let writes = [
-        ("tables/shop/increment/n:%7B1%7D", "{}".to_owned()),
+        ("tables/shop/increment/n:%7B1%7D", String::new()),
         (
             "tables/shop/batch",
-            r#"{"mutations": [{"op": "increment", "key": "n:{2}"}, {"op": "increment", "key": "n:{z}"}]}"#
+            r#"{"mutations": [{"op": "increment", "key": "n:{2}"}, {"op": "increment", "key": "n:{y}"}]}"#
                 .to_owned(),
         ),
         ("commit", commit("[]", "n:{3}")),
@@ -299,7 +299,7 @@ async fn http_requests_that_span_the_start_of_a_conversion_stay_right() {
         writes[..count].iter().map(|(path, json)| write_once(dev, path, json, (id, created_ms))).collect()
     };
     let counters = async |dev: &Dev| {
-        must(open(dev, "shop").await.1.query::<Vec<u64>>("MGET n:{1} n:{2} n:{z} n:{3} n").await)
+        must(open(dev, "shop").await.1.query::<Vec<u64>>("MGET n:{1} n:{2} n:{y} n:{3} n").await)
     };
     let first = send(&dev, "first", 4);
 
