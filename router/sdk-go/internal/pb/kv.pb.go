@@ -1871,7 +1871,9 @@ type ScanRequest struct {
 	// pattern does. A store of version 0.1.2 ignores it, and so does any store if it has more than 63 bytes.
 	NamePattern []byte `protobuf:"bytes,11,opt,name=name_pattern,json=namePattern,proto3,oneof" json:"name_pattern,omitempty"`
 	// Asks for `names` instead of records. It needs the consistency PINNED, and the range of the whole shard.
-	CountsNames   bool `protobuf:"varint,12,opt,name=counts_names,json=countsNames,proto3" json:"counts_names,omitempty"`
+	CountsNames bool `protobuf:"varint,12,opt,name=counts_names,json=countsNames,proto3" json:"counts_names,omitempty"`
+	// The page has only the records that are stored under a hash tag. The limits apply before this filter does.
+	OnlyTagged    bool `protobuf:"varint,13,opt,name=only_tagged,json=onlyTagged,proto3" json:"only_tagged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1993,6 +1995,13 @@ func (x *ScanRequest) GetNamePattern() []byte {
 func (x *ScanRequest) GetCountsNames() bool {
 	if x != nil {
 		return x.CountsNames
+	}
+	return false
+}
+
+func (x *ScanRequest) GetOnlyTagged() bool {
+	if x != nil {
+		return x.OnlyTagged
 	}
 	return false
 }
@@ -5907,7 +5916,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fexpire_at_ms\x18\x04 \x01(\x04R\n" +
 	"expireAtMs\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\rR\x04kind\x12\x1b\n" +
-	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xf2\x03\n" +
+	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\x93\x04\n" +
 	"\vScanRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x18\n" +
 	"\areverse\x18\x02 \x01(\bR\areverse\x12\x14\n" +
@@ -5923,7 +5932,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	" \x01(\v2\x14.undb.v1.KeyPrefixesR\vcheckFilter\x12!\n" +
 	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\x12&\n" +
 	"\fname_pattern\x18\v \x01(\fH\x00R\vnamePattern\x88\x01\x01\x12!\n" +
-	"\fcounts_names\x18\f \x01(\bR\vcountsNamesB\x0f\n" +
+	"\fcounts_names\x18\f \x01(\bR\vcountsNames\x12\x1f\n" +
+	"\vonly_tagged\x18\r \x01(\bR\n" +
+	"onlyTaggedB\x0f\n" +
 	"\r_name_pattern\"A\n" +
 	"\vKeyPrefixes\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\rR\x06offset\x12\x1a\n" +

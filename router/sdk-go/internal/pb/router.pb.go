@@ -211,7 +211,8 @@ type TableRoute struct {
 	FormatLevel       uint32                 `protobuf:"varint,14,opt,name=format_level,json=formatLevel,proto3" json:"format_level,omitempty"`       // These two are `level` and `converted_level` of the table's TableFormat.
 	ConvertedLevel    uint32                 `protobuf:"varint,15,opt,name=converted_level,json=convertedLevel,proto3" json:"converted_level,omitempty"`
 	KeyConversion     uint64                 `protobuf:"varint,16,opt,name=key_conversion,json=keyConversion,proto3" json:"key_conversion,omitempty"`               // Unless it is 0, tagged records are being moved to their names. A restore changes the number.
-	ExpectsTaggedKeys bool                   `protobuf:"varint,17,opt,name=expects_tagged_keys,json=expectsTaggedKeys,proto3" json:"expects_tagged_keys,omitempty"` // The table had some, so scans must wait for that conversion. It stays set afterwards.
+	ExpectsTaggedKeys bool                   `protobuf:"varint,17,opt,name=expects_tagged_keys,json=expectsTaggedKeys,proto3" json:"expects_tagged_keys,omitempty"` // Some may remain, so scans must wait for that conversion.
+	KeyFenceMs        uint64                 `protobuf:"varint,18,opt,name=key_fence_ms,json=keyFenceMs,proto3" json:"key_fence_ms,omitempty"`                      // When the table stopped storing keys under hash tags, or 0 if it has not, or never used them.
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -363,6 +364,13 @@ func (x *TableRoute) GetExpectsTaggedKeys() bool {
 		return x.ExpectsTaggedKeys
 	}
 	return false
+}
+
+func (x *TableRoute) GetKeyFenceMs() uint64 {
+	if x != nil {
+		return x.KeyFenceMs
+	}
+	return 0
 }
 
 // A user comes in with its ticket for the table.
@@ -1131,7 +1139,7 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	"RouteShard\x12$\n" +
 	"\x05shard\x18\x01 \x01(\v2\x0e.undb.v1.ShardR\x05shard\x12*\n" +
 	"\x11leader_replica_id\x18\x02 \x01(\x04R\x0fleaderReplicaId\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\"\x82\x05\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\"\xa4\x05\n" +
 	"\n" +
 	"TableRoute\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
@@ -1152,7 +1160,9 @@ const file_undb_v1_router_proto_rawDesc = "" +
 	"\fformat_level\x18\x0e \x01(\rR\vformatLevel\x12'\n" +
 	"\x0fconverted_level\x18\x0f \x01(\rR\x0econvertedLevel\x12%\n" +
 	"\x0ekey_conversion\x18\x10 \x01(\x04R\rkeyConversion\x12.\n" +
-	"\x13expects_tagged_keys\x18\x11 \x01(\bR\x11expectsTaggedKeys\"\xe5\x01\n" +
+	"\x13expects_tagged_keys\x18\x11 \x01(\bR\x11expectsTaggedKeys\x12 \n" +
+	"\fkey_fence_ms\x18\x12 \x01(\x04R\n" +
+	"keyFenceMs\"\xe5\x01\n" +
 	"\x0eResolveRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
