@@ -224,6 +224,10 @@ async fn a_move_is_no_deletion_in_the_stream(shop: &Table, changes: &mut undb_sd
         Some(&ChangeKind::Delete),
         "a mirror drops the old key"
     );
+    assert!(
+        last.iter().all(|(key, kind)| named(key.clone()) == *key || *kind == ChangeKind::Delete),
+        "{last:?}"
+    );
     // This raw client also sees the parts of Redis values.
     last.retain(|key, _| key.hash.starts_with(b"user:") && key.sort.is_empty());
     assert!(last.contains_key(&"user:{7}:name".into()), "{last:?}");
