@@ -93,6 +93,7 @@ impl Surveys {
         if is_search {
             return self.next_search(state, process, now_ms);
         }
+        self.finished.retain(|table_id, _| state.table(*table_id).is_some_and(uses_hash_tags));
         let is_free = |table: &&v1::TableRecord| {
             self.claims.get(&table.table_id).is_none_or(|claim| claim.until_ms <= now_ms)
         };
